@@ -21,7 +21,7 @@ QUICK_FOLDERS = ("unit", "paper", "simulation")
 LAB_UNIT_FOLDER = TESTS / "unit" / "chaos"
 """All of its tests count as `slow`, since the quick tests are about the store."""
 
-USUAL_SHARE_OF_SEEDS = 1 / 4
+USUAL_FRACTION_OF_SEEDS = 1 / 4
 """Of a simulation's `parametrize("seed", range(n))`. A list of seeds always runs whole."""
 
 # How long an example takes says more about the machine than about the code.
@@ -101,7 +101,7 @@ def _is_further_seed(item):
     for marker in item.iter_markers("parametrize"):
         match marker.args:
             case ("seed", range() as seeds):
-                usual = seeds[: math.ceil(len(seeds) * USUAL_SHARE_OF_SEEDS)]
+                usual = seeds[: math.ceil(len(seeds) * USUAL_FRACTION_OF_SEEDS)]
                 return item.callspec.params["seed"] not in usual
     return False
 

@@ -18,7 +18,7 @@ from dynamo.local.cluster import LocalCluster
 from dynamo.local.regions import DelayProxy
 from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import free_base_port
-from tests.cluster.regions import flush, share, status_of, two_regions
+from tests.cluster.regions import share, status_of, sync_barrier, two_regions
 from tests.unit.resp.talk import connected
 
 SAMPLED_NODE = """
@@ -139,7 +139,7 @@ async def main() -> None:
             apart(regions)
             await fill(regions, load.pop("keys"))
             await share(regions, "redis", "0", claims="each")
-            await flush(regions)
+            await sync_barrier(regions)
             before = await link_bytes(regions)
             await asyncio.sleep(20)
             tell(f"at rest, with two shares: {(await link_bytes(regions) - before) / 20:.0f} B/s")

@@ -214,7 +214,7 @@ async def drops_a_hint_for_a_silent_node(nodes: Nodes) -> bool:
         nodes["n2"].resume()
 
 
-async def forgets_a_deleted_key_at_once(nodes: Nodes) -> bool:
+async def collects_a_deleted_key_at_once(nodes: Nodes) -> bool:
     await nodes.put("n1", "v")
     async with nodes.client("n1") as client:
         assert await client.bucket("b").delete("k")
@@ -249,7 +249,7 @@ async def compares_without_seeing_a_difference(nodes: Nodes) -> bool:
     return await are_unequal(nodes)
 
 
-async def is_not_mended_by_a_read(nodes: Nodes) -> bool:
+async def is_not_repaired_by_a_read(nodes: Nodes) -> bool:
     await miss_a_write(nodes)
     assert await nodes.values("n1", r=2) == {"new"}
 
@@ -404,7 +404,7 @@ CHECKS: Final = {
         shows=drops_a_hint_for_a_silent_node,
         settings={"suspect_phi": 30.0, "heartbeat_interval_s": 0.5},
     ),
-    "forgets_tombstones_early": Check(nodes=1, shows=forgets_a_deleted_key_at_once),
+    "collects_tombstones_early": Check(nodes=1, shows=collects_a_deleted_key_at_once),
     "compares_counts_of_keys": Check(
         nodes=2,
         shows=compares_without_seeing_a_difference,
@@ -412,7 +412,7 @@ CHECKS: Final = {
     ),
     "repairs_with_the_older_state": Check(
         nodes=2,
-        shows=is_not_mended_by_a_read,
+        shows=is_not_repaired_by_a_read,
         settings={"hinted_handoff": False, "read_repair": True},
     ),
     "ignores_contexts": Check(nodes=1, shows=keeps_what_was_superseded),

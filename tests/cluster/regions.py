@@ -43,7 +43,7 @@ async def status_of(cluster):
         return (await client.regions.status()).regions[0]
 
 
-async def flush(regions):
+async def sync_barrier(regions):
     """Wait until each has all that the other has acknowledged."""
     for name, other in (AMONG, AMONG[::-1]):
         async with admin_of(regions[name]) as client:

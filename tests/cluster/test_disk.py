@@ -82,7 +82,7 @@ class SmallDisk:
             while True:
                 file.write(bytes(4096))
 
-    def make_room(self) -> None:
+    def free_up_space(self) -> None:
         (self.path / "rest").unlink()
 
 
@@ -106,7 +106,7 @@ async def small_disk(
         await holder.communicate()
 
 
-async def test_nodes_start_on_a_full_disk_and_go_on_when_there_is_room(tmp_path: Path) -> None:
+async def test_nodes_start_on_a_full_disk_and_go_on_when_there_is_space(tmp_path: Path) -> None:
     base_port = free_base_port(1)
     value = b"v" * 50_000
     async with small_disk(tmp_path) as disk, Client([f"http://127.0.0.1:{base_port}"]) as client:
@@ -127,7 +127,7 @@ async def test_nodes_start_on_a_full_disk_and_go_on_when_there_is_room(tmp_path:
             await up.says("Ctrl-C")
             with pytest.raises(DynamoError):
                 await bucket.put("e", value * 10, content_type="text/plain")
-            disk.make_room()
+            disk.free_up_space()
             await bucket.put("e", value * 10, content_type="text/plain")
             assert await up.ends(signal.SIGTERM) == 0
 
@@ -159,7 +159,7 @@ async def test_a_first_start_on_a_full_disk_leaves_nothing_in_the_way_of_the_nex
             async with dynamo("up", *options, through=disk.through) as up:
                 assert await up.ends() == 1
                 assert "No space left" in await up.errors()
-        disk.make_room()
+        disk.free_up_space()
         async with dynamo("up", *options, through=disk.through) as up:
             await up.says("Ctrl-C")
             assert await up.ends(signal.SIGTERM) == 0

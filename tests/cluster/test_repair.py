@@ -23,7 +23,7 @@ from tests.cluster.harness import eventually, free_base_port
 
 pytestmark = pytest.mark.cluster
 
-MENDED_S_MAX = 60.0
+REPAIRED_S_MAX = 60.0
 
 
 def hints_alone(config: NodeConfig) -> NodeConfig:
@@ -144,12 +144,12 @@ async def test_all_keys_of_a_node_that_was_killed_arrive_by_hints_alone(tmp_path
             await writer.more(100)
         its = await keys_of(cluster, victim, writer.acknowledged)
         assert len(its) > 200
-        await holds_all(victim, its, within_s=MENDED_S_MAX)
+        await holds_all(victim, its, within_s=REPAIRED_S_MAX)
 
         async def all_delivered() -> bool:
             return not any((await held_hints(cluster)).values())
 
-        await eventually(all_delivered, within_s=MENDED_S_MAX, what="no hint is left")
+        await eventually(all_delivered, within_s=REPAIRED_S_MAX, what="no hint is left")
 
 
 async def test_hints_arrive_though_their_holder_is_killed_and_restarted_in_between(
@@ -166,7 +166,7 @@ async def test_hints_arrive_though_their_holder_is_killed_and_restarted_in_betwe
         await asyncio.gather(*(node.restart() for node in others))
         its = await keys_of(cluster, victim, writer.acknowledged)
         assert len(its) > 50
-        await holds_all(victim, its, within_s=MENDED_S_MAX)
+        await holds_all(victim, its, within_s=REPAIRED_S_MAX)
 
 
 async def test_all_keys_of_a_node_that_lost_its_disk_arrive_by_anti_entropy_alone(
@@ -183,4 +183,4 @@ async def test_all_keys_of_a_node_that_lost_its_disk_arrive_by_anti_entropy_alon
             await writer.more(50)
         its = await keys_of(cluster, victim, writer.acknowledged)
         assert len(its) > 100
-        await holds_all(victim, its, within_s=MENDED_S_MAX)
+        await holds_all(victim, its, within_s=REPAIRED_S_MAX)

@@ -257,7 +257,7 @@ async def test_one_node_does_what_its_banner_says(tmp_path: Path) -> None:
 
 
 @pytest.mark.linux
-async def test_up_without_room_for_its_output_ends_in_one_sentence(tmp_path: Path) -> None:
+async def test_up_without_free_space_for_its_output_ends_in_one_sentence(tmp_path: Path) -> None:
     options = ("--nodes", "1", "--base-port", str(free_base_port(1)), "--data-dir", str(tmp_path))
     for arguments in (("up", *options), ("--help",)):
         full = os.open("/dev/full", os.O_WRONLY)

@@ -4,7 +4,7 @@ import pytest
 
 from dynamo.resp.commands.table import COMMANDS
 from tests.conformance.redis.real_server import needs_redis, redis_server
-from tests.unit.resp.talk import connected, door
+from tests.unit.resp.talk import connected, front_end
 
 pytestmark = needs_redis
 
@@ -21,7 +21,7 @@ def essence(described):
 
 async def test_arity_flags_and_key_positions_are_those_of_redis(tmp_path):
     with redis_server(tmp_path) as port:
-        async with door() as at, connected(port) as real:
+        async with front_end() as at, connected(port) as real:
             for name in sorted({*NAMES} - NEWER):
                 ours, theirs = [
                     (await to.ask("COMMAND", "INFO", name))[0] for to in (at.talk, real)
@@ -48,13 +48,13 @@ async def test_arity_flags_and_key_positions_are_those_of_redis(tmp_path):
 )
 async def test_subcommands_answer_as_in_redis(asked, tmp_path):
     with redis_server(tmp_path) as port:
-        async with door() as at, connected(port) as real:
+        async with front_end() as at, connected(port) as real:
             words = ("COMMAND", *asked.split())
             assert await at.talk.ask(*words) == await real.ask(*words)
 
 
 async def test_command_lists_each_command_once_with_its_subcommands():
-    async with door() as at:
+    async with front_end() as at:
         described, count, names = await at.talk.pipeline(
             ("COMMAND",), ("COMMAND", "COUNT"), ("COMMAND", "LIST")
         )

@@ -8,7 +8,7 @@ import pytest
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.unit.commands.running import run
 from tests.unit.http.talk import serving
-from tests.unit.resp.talk import connected, door
+from tests.unit.resp.talk import connected, front_end
 
 pytestmark = needs_redis
 
@@ -16,7 +16,11 @@ pytestmark = needs_redis
 @asynccontextmanager
 async def both(tmp_path, *options, **settings):
     with redis_server(tmp_path, *options) as port:
-        async with door(**settings) as new, serving(new.node) as server, connected(port) as old:
+        async with (
+            front_end(**settings) as new,
+            serving(new.node) as server,
+            connected(port) as old,
+        ):
             at = SimpleNamespace(url=f"http://127.0.0.1:{server.port}")
             at.old, at.new, at.node = old, new.talk, new.node
 
@@ -91,7 +95,7 @@ async def test_keys_that_cannot_move_are_named_before_anything_is_written(tmp_pa
         assert sorted(await at.new.ask("KEYS", "*")) == [b"beyond", b"fine"]
 
 
-async def test_the_comparison_names_each_difference_and_replace_mends_it(tmp_path):
+async def test_the_comparison_names_each_difference_and_replace_repairs_it(tmp_path):
     async with both(tmp_path) as at:
         await at.old.pipeline(("SET", "text", 1), ("SET", "ttl", 1, "EX", 600), ("SADD", "kind", 1))
         await at.new.pipeline(("MSET", "text", 2, "ttl", 1, "kind", '["1"]', "further", 1))

@@ -13,7 +13,7 @@ from dynamo.core.chunks import forest
 from dynamo.core.datatypes import bulk
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.search import SEARCH, sized
-from tests.unit.resp.talk import connected, door
+from tests.unit.resp.talk import connected, front_end
 
 pytestmark = needs_redis
 
@@ -206,7 +206,7 @@ async def test_replies_are_those_of_redis(tmp_path, monkeypatch, protocol, leaf_
     monkeypatch.setattr(forest, "LEAF_BYTES", leaf_bytes)
     monkeypatch.setattr(bulk, "AT_ONCE_MAX", 1 if protocol == 3 else bulk.AT_ONCE_MAX)
     with redis_server(tmp_path) as port:
-        async with door() as at, connected(port) as redis:
+        async with front_end() as at, connected(port) as redis:
             for subject, forms in FORMS.items():
                 rng = Random(f"{SEARCH.seed}/{subject}/{protocol}")
                 for talk in (at.talk, redis):

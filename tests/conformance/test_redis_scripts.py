@@ -22,7 +22,7 @@ from tests.conformance.redis.record_edges import (
 )
 from tests.conformance.redis.replay import is_equal, play
 from tests.search import SEARCH, sized
-from tests.unit.resp.talk import door
+from tests.unit.resp.talk import front_end
 
 pytestmark = needs_redis
 
@@ -120,7 +120,7 @@ async def test_no_reply_differs_from_that_of_redis(port):
     each_once += [["EVAL", source, "1", KEYS[0]] for source in PROGRAMS]
     groups = [each_once] * 2 + [list(commands(rng, values)) for _ in range(sized(10, thorough=400))]
     differences = []
-    async with door() as at:
+    async with front_end() as at:
         for number, sent in enumerate(groups):
             group = [{"protocol": 2 + number % 2, "send": words} for words in sent]
             theirs = await asyncio.to_thread(list, play(("127.0.0.1", port), group))

@@ -44,7 +44,7 @@ def served_by(kubernetes, service):
     }
 
 
-def doors_of(pods):
+def front_ends_of(pods):
     return {(pod, None, port) for pod in pods for port in (8098, 6379)}
 
 
@@ -87,13 +87,13 @@ def test_pods_find_each_other_before_they_serve_and_are_evicted_one_at_a_time(ku
     for pod in PODS:
         kubernetes.report(pod, is_ready=True)
     kubernetes.do("kubectl rollout status statefulset/dynamo --timeout 60s")
-    until(lambda: served_by(kubernetes, "dynamo") == doors_of(PODS))
+    until(lambda: served_by(kubernetes, "dynamo") == front_ends_of(PODS))
 
     until(lambda: disruptions_allowed(kubernetes))
     kubernetes.evict("dynamo-0")
     with pytest.raises(AssertionError, match="disruption budget"):
         kubernetes.evict("dynamo-1")
-    until(lambda: served_by(kubernetes, "dynamo") == doors_of(PODS - {"dynamo-0"}))
+    until(lambda: served_by(kubernetes, "dynamo") == front_ends_of(PODS - {"dynamo-0"}))
 
 
 def test_an_upgrade_stops_the_next_pod_only_when_the_last_has_been_ready_for_30_s(kubernetes):

@@ -62,7 +62,7 @@ class Deployment:
                 run(*ip, "replace", NODES[target], "dev", "eth0", "lladdr", "02:00:00:00:00:01")
 
     def until_passing(self, *nodes):
-        """Wait until HAProxy has exactly these nodes in service at both doors."""
+        """Wait until HAProxy has exactly these nodes in service at both front ends."""
 
         def is_so():
             with socket.socket(socket.AF_UNIX) as stats:
@@ -71,8 +71,8 @@ class Deployment:
                 rows = [*csv.DictReader(stats.makefile())]
             states = {(row["# pxname"], row["svname"]): row["status"] for row in rows}
             return all(
-                states[door, node] == ("UP" if node in nodes else "DOWN")
-                for door in ("http", "redis")
+                states[front_end, node] == ("UP" if node in nodes else "DOWN")
+                for front_end in ("http", "redis")
                 for node in NODES
             )
 
@@ -139,7 +139,7 @@ def failures(pool, **options):
 def test_clients_reach_the_nodes_that_have_a_quorum_or_else_those_that_run(tmp_path):
     with ExitStack() as stack:
         site = Deployment(stack, tmp_path)
-        http, redis = ([door(site) for _ in range(POOL)] for door in (Http, Redis))
+        http, redis = ([front_end(site) for _ in range(POOL)] for front_end in (Http, Redis))
         for one in http + redis:
             stack.callback(one.close)
         site.until_passing("n1", "n2", "n3")

@@ -191,8 +191,8 @@ def drops_hints_before_they_are_confirmed() -> Iterator[None]:
 
 
 @contextmanager
-def forgets_tombstones_early() -> Iterator[None]:
-    """A node forgets a deleted key soon after it has stored the tombstone, whoever else has it."""
+def collects_tombstones_early() -> Iterator[None]:
+    """A node collects a deleted key soon after it has stored the tombstone, whoever else has it."""
 
     def wrong(_: Wrong) -> Wrong:
         async def step(it: TombstoneCollector) -> None:
@@ -377,7 +377,7 @@ BUGS: Final[Mapping[str, Bug]] = {
         merges_by_wall_clock,
         reuses_dots_after_a_restart,
         drops_hints_before_they_are_confirmed,
-        forgets_tombstones_early,
+        collects_tombstones_early,
         compares_counts_of_keys,
         repairs_with_the_older_state,
         ignores_contexts,

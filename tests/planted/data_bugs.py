@@ -48,13 +48,15 @@ def replay_drops_the_last_frame():
     """After a crash the last frame of the log is taken for torn, though it is whole."""
 
     def wrong(right):
-        def read_log(store, mark):
-            files = [*right(store, mark)]
+        def read_log(store, position):
+            files = [*right(store, position)]
             newest = 1 if files[1].frames.batches else 0
             found = files[newest]
             if found.frames.batches:
                 content = found.content[: found.frames.last] + bytes(2 * BLOCK_BYTES)
-                frames = log_files.read_generation(content, mark.salt, mark.generation + newest)
+                frames = log_files.read_generation(
+                    content, position.salt, position.generation + newest
+                )
                 files[newest] = found._replace(frames=frames)
             return tuple(files)
 
@@ -63,13 +65,13 @@ def replay_drops_the_last_frame():
     return replaced(logged_store, "read_log", wrong)
 
 
-def checkpoint_moves_the_mark_first():
-    """The mark moves before LMDB has the data. A crash in a checkpoint loses the rest."""
+def checkpoint_moves_the_position_first():
+    """The position moves before LMDB has the data. A crash in a checkpoint loses the rest."""
 
     def wrong(right):
-        def run(checkpoint, store, memtable, mark):
-            store.write({}, mark)
-            right(checkpoint, store, memtable, mark)
+        def run(checkpoint, store, memtable, position):
+            store.write({}, position)
+            right(checkpoint, store, memtable, position)
 
         return run
 
@@ -80,8 +82,8 @@ def hedge_answers_with_what_it_has():
     """If the other replica is later than usual, the one object at hand is the answer."""
 
     def wrong(right):
-        def hedge(pages, key, *rest):
-            pages.decided([key]) if key.state is not None else right(pages, key, *rest)
+        def hedge(batches, key, *rest):
+            batches.decided([key]) if key.state is not None else right(batches, key, *rest)
 
         return hedge
 
@@ -125,7 +127,7 @@ DATA_BUGS = (
     joint_quorum_counts_the_union,
     drops_old_copies_when_the_move_begins,
     replay_drops_the_last_frame,
-    checkpoint_moves_the_mark_first,
+    checkpoint_moves_the_position_first,
     hedge_answers_with_what_it_has,
     batch_hides_failed_writes,
     lists_ask_one_replica,

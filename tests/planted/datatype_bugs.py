@@ -121,7 +121,7 @@ def time_removes() -> Iterator[None]:
 
 
 @contextmanager
-def removals_spare_expired_lives() -> Iterator[None]:
+def removals_spare_expired_incarnations() -> Iterator[None]:
     """A removal or delete leaves alone what it takes for expired."""
 
     def wrong(right):
@@ -138,7 +138,7 @@ def removals_spare_expired_lives() -> Iterator[None]:
 
 
 @contextmanager
-def the_longer_life_wins() -> Iterator[None]:
+def the_longer_incarnation_wins() -> Iterator[None]:
     """An update that names no TTL has a say in the expiry."""
 
     def wrong(right):
@@ -161,14 +161,14 @@ def the_latest_claim_wins() -> Iterator[None]:
 
 @contextmanager
 def overlap_is_one_life() -> Iterator[None]:
-    """Lives that overlap in time end together."""
+    """Incarnations that overlap in time end together."""
     with replaced(incarnations, "_is_copy", lambda _: incarnations._overlap):
         yield
 
 
 @contextmanager
 def any_update_extends() -> Iterator[None]:
-    """An update stores all lives that it shows as one."""
+    """An update stores all incarnations that it shows as one."""
     with replaced(
         ContentOverlay, "apart", lambda _: lambda _self, content, _: [content] * bool(content)
     ):

@@ -37,12 +37,19 @@ def trusts_its_own_clock() -> Iterator[None]:
 
 
 @contextmanager
-def forgets_at_once() -> Iterator[None]:
+def collects_at_once() -> Iterator[None]:
     """Replicas that agree on an expired state do not wait for what is still on its way."""
 
     def wrong(right):
         def queued(it, gone):
-            right(it, [(place, entered) for place, entered in gone if entered is not it.expiring])
+            right(
+                it,
+                [
+                    (storage_key, entered)
+                    for storage_key, entered in gone
+                    if entered is not it.expiring
+                ],
+            )
 
         return queued
 

@@ -239,9 +239,9 @@ def forgets_removed_nodes():
     return _instead(LocalRegion, "gone", ())
 
 
-def keeps_no_marks():
+def keeps_no_rollback_counters():
     """Nobody notices that a region's disks are from the past."""
-    return _instead(RollbackGuard, "remember", lambda rollback_guard, region, mark: None)
+    return _instead(RollbackGuard, "remember", lambda rollback_guard, region, counter: None)
 
 
 def pieces_of_any_age():

@@ -1,4 +1,4 @@
-"""Bugs that forget a deleted key too early, one for each step of `node/tombstones/collector.py`.
+"""Bugs that collect a deleted key too early, one for each step of `node/tombstones/collector.py`.
 
 Each takes away what its step relies on. They are planted as those of `bugs.py` are.
 """
@@ -20,7 +20,7 @@ from tests.planted.replacing import Wrong, replaced
 @contextmanager
 def records_no_removed_value() -> Iterator[None]:
     """Step 1: a node answers by what it holds now, not by what it held."""
-    with replaced(RemovalTracker, "removed", lambda _: lambda watch, place: None):
+    with replaced(RemovalTracker, "removed", lambda _: lambda watch, storage_key: None):
         yield
 
 
@@ -104,6 +104,6 @@ def asks_only_whom_it_knows() -> Iterator[None]:
 
 @contextmanager
 def drops_whatever_is_there() -> Iterator[None]:
-    """Step 9: a node that is told to forget a key does not look at what it holds by then."""
+    """Step 9: a node that is told to collect a key does not look at what it holds by then."""
     with replaced(tombstone_answers, "_is_agreed", lambda _: lambda *_: True):
         yield

@@ -1,4 +1,4 @@
-"""Replicas that differ find each other and mend, with nobody reading and no hint delivered."""
+"""Replicas that differ are found and repaired, with nobody reading and no hint delivered."""
 
 import asyncio
 from collections.abc import Callable, Iterable
@@ -33,7 +33,7 @@ ALONE = NodeConfig(
     hinted_handoff=False,
     read_repair=False,
 )
-"""Nothing mends but anti-entropy."""
+"""Nothing repairs but anti-entropy."""
 
 THREE = Options(settings=ALONE)
 FOUR = replace(THREE, nodes=4)
@@ -75,7 +75,7 @@ def counted(world: World, count: Callable[[Node], int]) -> int:
 
 
 def moved(world: World) -> int:
-    """How many keys comparisons have mended."""
+    """How many keys comparisons have repaired."""
     return sum(
         node.stats.counters.exchange_keys_pulled + node.stats.counters.exchange_keys_pushed
         for node in world.running()
@@ -203,16 +203,18 @@ def test_after_convergence_comparisons_move_nothing(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_rot_that_nobody_read_is_mended_from_the_other_replicas(seed: int) -> None:
+def test_rot_that_nobody_read_is_repaired_from_the_other_replicas(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(40)
         await put_all(world, names, "x")
         rng = world.rng("rot")
         disk = world.machines[NodeId("n2")].disk
-        rotten = rng.sample([place for place, _ in disk.scan(Table.OBJECTS, b"", None, 1000)], 5)
-        for place in rotten:
-            disk.corrupt(Table.OBJECTS, place, rng)
+        rotten = rng.sample(
+            [storage_key for storage_key, _ in disk.scan(Table.OBJECTS, b"", None, 1000)], 5
+        )
+        for storage_key in rotten:
+            disk.corrupt(Table.OBJECTS, storage_key, rng)
         await scrub(world, "n2")
         await until(lambda: repaired(world, "n2") == 5, within_s=HEALED_S, every_s=0.5)
         assert not differing(world, names)
@@ -221,14 +223,14 @@ def test_rot_that_nobody_read_is_mended_from_the_other_replicas(seed: int) -> No
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_rotten_value_is_not_served_and_is_mended_after_it_was_met(seed: int) -> None:
+def test_a_rotten_value_is_not_served_and_is_repaired_after_it_was_met(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         [name] = names = keys(1)
         await put_all(world, names, "x")
         disk = world.machines[NodeId("n1")].disk
-        [(place, _)] = disk.scan(Table.OBJECTS, b"", None, 10)
-        disk.corrupt(Table.OBJECTS, place, world.rng("rot"))
+        [(storage_key, _)] = disk.scan(Table.OBJECTS, b"", None, 10)
+        disk.corrupt(Table.OBJECTS, storage_key, world.rng("rot"))
         state = await get(world, "n1", name, ReadQuorum(n=3, r=1))
         assert seen_in(state).values <= {"x"}
         await healed(world, names)
@@ -413,15 +415,15 @@ def test_an_orphan_that_cannot_travel_keeps_no_others_waiting(
     in_world(1, LONE, scenario)
 
 
-def test_an_orphan_mends_the_only_replica_that_cannot_read_its_own() -> None:
+def test_an_orphan_repairs_the_only_replica_that_cannot_read_its_own() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         [key, *_] = names = (await orphans_at(world, "n1"))[:1]
         [replica] = primaries(world.node("n1"), key, 1)
         await world.call(replica, lambda node: hold(node, names))
         disk = world.machines[replica].disk
-        place = next(p for p, _ in disk.scan(Table.OBJECTS, b"", None, 10) if key.key in p)
-        disk.corrupt(Table.OBJECTS, place, world.rng("rot"))
+        storage_key = next(p for p, _ in disk.scan(Table.OBJECTS, b"", None, 10) if key.key in p)
+        disk.corrupt(Table.OBJECTS, storage_key, world.rng("rot"))
         await healed(world, names, 1)
         assert repaired(world, replica) == 1
 

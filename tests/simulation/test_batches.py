@@ -1,4 +1,4 @@
-"""Keys that share a page keep the promises of single requests."""
+"""Keys that share a batch keep the promises of single requests."""
 
 import asyncio
 from dataclasses import replace
@@ -50,7 +50,7 @@ def names(keys):
     return [{key.key.decode()} for key in keys]
 
 
-def test_a_page_is_one_commit_at_its_coordinator_and_counts_each_key():
+def test_a_batch_is_one_commit_at_its_coordinator_and_counts_each_key():
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(1)
@@ -99,7 +99,7 @@ def test_single_requests_of_one_turn_share_a_commit(write, commits_max):
     in_world(1, cluster(3), scenario)
 
 
-def test_two_writes_of_a_key_in_one_page_get_two_dots():
+def test_two_writes_of_a_key_in_one_batch_get_two_dots():
     async def scenario(world):
         await world.start_all()
         await side_by_side(world, lambda at: [single_put(at, KEYS[0]) for _ in range(2)])
@@ -108,7 +108,7 @@ def test_two_writes_of_a_key_in_one_page_get_two_dots():
     in_world(1, cluster(3), scenario)
 
 
-def test_a_write_whose_time_is_up_before_its_page_begins_is_not_made():
+def test_a_write_whose_time_is_up_before_its_batch_begins_is_not_made():
     async def scenario(world):
         await world.start_all()
         late, timely = await side_by_side(
@@ -140,7 +140,7 @@ def test_a_full_disk_takes_a_delete_that_came_beside_other_writes():
     in_world(1, cluster(3), scenario, excused=["a write could not be stored"])
 
 
-def test_a_replica_that_dies_under_a_page_is_replaced_for_each_key():
+def test_a_replica_that_dies_under_a_batch_is_replaced_for_each_key():
     async def scenario(world):
         await world.start_all()
         theirs = [key for key in KEYS if {"n1", "n2"} <= {*primaries(world.node("n1"), key)}]
@@ -163,7 +163,7 @@ def test_keys_of_other_primaries_are_forwarded_and_read():
 
 
 @pytest.mark.parametrize(("timeout_s", "error"), [(0.5, DeadlineExceeded), (30, QuorumError)])
-def test_no_key_of_a_page_is_acknowledged_without_its_quorum(timeout_s, error):
+def test_no_key_of_a_batch_is_acknowledged_without_its_quorum(timeout_s, error):
     async def scenario(world):
         await world.start_all()
         world.freeze("n2")
@@ -187,7 +187,7 @@ def test_a_write_that_is_refused_takes_no_other_with_it():
 
 
 @pytest.mark.parametrize("behind", ["n1", "n2", "n3"])
-def test_a_page_reads_what_one_replica_has_missed_and_repairs_it(behind):
+def test_a_batch_reads_what_one_replica_has_missed_and_repairs_it(behind):
     async def scenario(world):
         await world.start_all()
         await put_many(world, KEYS, W3)

@@ -70,7 +70,7 @@ def test_only_one_replica_reads_a_large_value():
     in_world(1, COLD, scenario)
 
 
-def test_the_keys_of_a_page_are_read_side_by_side():
+def test_the_keys_of_a_batch_are_read_side_by_side():
     async def scenario(world):
         await world.start_all()
         on_loop, began_s = watched(world), world.loop.time()

@@ -194,8 +194,8 @@ def test_what_was_read_too_long_ago_is_not_written():
     """Its values may have been deleted and collected since."""
 
     def slow(right):
-        def were_read(jobs):
-            asyncio.get_running_loop().call_later(1.5, right, jobs)
+        def were_read(requests):
+            asyncio.get_running_loop().call_later(1.5, right, requests)
 
         return were_read
 

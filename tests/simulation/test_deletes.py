@@ -1,4 +1,4 @@
-"""Deleted keys: nothing brings them back, and they are forgotten when nothing can."""
+"""Deleted keys: nothing brings them back, and they are collected when nothing can."""
 
 import asyncio
 import contextlib
@@ -71,7 +71,7 @@ async def collected(world: World, key: Key = KEY) -> None:
     await until(lambda: not holders(world, key), within_s=COLLECTED_S, every_s=0.1)
 
 
-def places(world: World, key: Key = KEY) -> tuple[list[NodeId], list[NodeId]]:
+def primaries_and_others(world: World, key: Key = KEY) -> tuple[list[NodeId], list[NodeId]]:
     """The primaries of a key, and the other nodes."""
     first = primaries(next(world.running()), key)
     return first, [name for name in world.names if name not in first]
@@ -87,7 +87,7 @@ def keys_at(world: World, first: list[NodeId]) -> Iterator[Key]:
 # -- collecting ----------------------------------------------------------------------------------
 
 
-def test_a_key_deleted_everywhere_is_forgotten_everywhere_and_its_space_is_free() -> None:
+def test_a_key_deleted_everywhere_is_collected_everywhere_and_its_space_is_free() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         keys = [key_of(f"k{number}") for number in range(50)]
@@ -107,7 +107,7 @@ def test_a_key_deleted_everywhere_is_forgotten_everywhere_and_its_space_is_free(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("repair", ["read repair", "anti-entropy"])
-def test_repair_does_not_return_a_tombstone_to_the_replicas_that_forget_it_first(repair):
+def test_repair_does_not_return_a_tombstone_to_the_replicas_that_collect_it_first(repair):
     async def scenario(world):
         await world.start_all()
         await put_and_delete(world, "n1")
@@ -130,7 +130,7 @@ def test_repair_does_not_return_a_tombstone_to_the_replicas_that_forget_it_first
 def test_a_node_that_is_down_keeps_tombstones_waiting() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        (owner, replica, _), (other, _) = places(world)
+        (owner, replica, _), (other, _) = primaries_and_others(world)
         for away in (owner, replica, other):
             await put_and_delete(world, "n1")
             world.crash(away)
@@ -151,7 +151,7 @@ def test_a_hint_for_the_key_keeps_its_tombstone_waiting() -> None:
             UNHURRIED, settings=replace(UNHURRIED.settings, hinted_handoff=False)
         )
         await world.start_all()
-        first, others = places(world)
+        first, others = primaries_and_others(world)
         await put(world, first[0], KEY, "old", ALL)
         world.crash(first[2])
         await asyncio.sleep(NOTICED_S)
@@ -178,7 +178,7 @@ def test_a_replica_without_the_tombstone_keeps_it_waiting() -> None:
         quiet = replace(UNHURRIED.settings, anti_entropy=False, read_repair=False)
         world.options = replace(UNHURRIED, settings=quiet)
         await world.start_all()
-        first, _ = places(world)
+        first, _ = primaries_and_others(world)
         await put_and_delete(world, first[0])
         world.crash(first[1])
         world.wipe(first[1])
@@ -239,10 +239,10 @@ def test_at_a_steady_rate_of_deletes_tombstones_stay_level_however_slow_requests
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_a_write_held_up_on_its_way_until_all_is_forgotten_brings_nothing_back(seed: int) -> None:
+def test_a_write_held_up_on_its_way_until_all_is_collected_brings_nothing_back(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        owner, writer, late = places(world)[0]
+        owner, writer, late = primaries_and_others(world)[0]
         world.network.cut(writer, late, Cut.STALL)
         await put(world, writer, KEY, "old", TWO)
         assert await delete(world, owner, KEY, READ, TWO)
@@ -259,7 +259,7 @@ def test_a_write_held_up_on_its_way_until_all_is_forgotten_brings_nothing_back(s
 def test_a_write_that_comes_late_but_in_time_finds_the_tombstone_still_there(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        owner, writer, late = first = places(world)[0]
+        owner, writer, late = first = primaries_and_others(world)[0]
         keys = list(itertools.islice(keys_at(world, first), 80))
         for number in range(40):
             world.network.cut(writer, late, Cut.STALL)
@@ -280,7 +280,7 @@ def test_a_write_that_comes_late_but_in_time_finds_the_tombstone_still_there(see
 def test_a_frozen_coordinator_with_a_write_in_hand_brings_nothing_back(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        owner, writer, late = places(world)[0]
+        owner, writer, late = primaries_and_others(world)[0]
         world.network.cut(writer, late, Cut.DROP)
         await put(world, writer, KEY, "old", TWO)
         world.freeze(writer)
@@ -374,7 +374,7 @@ async def carried_out(
 def test_delete_cut_write_elsewhere_and_heal_in_any_order(deletes_at: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        first, _ = places(world)
+        first, _ = primaries_and_others(world)
         left: dict[Key, set[str]] = {}
         keys = keys_at(world, first)
         for steps in itertools.permutations(("delete", "cut", "write", "heal")):

@@ -208,10 +208,10 @@ def test_a_gateway_that_is_down_counts_as_silent_until_it_is_declared_dead():
 def test_damaged_records_count_as_silent_nodes():
     def rot(world, name):
         encoded = encode_key(KEY)
-        place = storage_key_of(
+        storage_key = storage_key_of(
             partition_prefix(world.node(name).ring.partition_of(encoded)), encoded
         )
-        world.corrupt(name, Table.OBJECTS, place, world.rng("rot"))
+        world.corrupt(name, Table.OBJECTS, storage_key, world.rng("rot"))
 
     async def scenario(world):
         await world.start_all()

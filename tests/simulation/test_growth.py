@@ -136,7 +136,7 @@ def test_nodes_that_leave_hide_no_write_and_hold_nothing_in_the_end(seed):
 
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.slow
-def test_a_dead_machine_is_replaced_by_a_new_one_that_takes_its_places(seed):
+def test_a_dead_machine_is_replaced_by_a_new_one_that_takes_its_replica_slots(seed):
     async def scenario(world):
         await asyncio.gather(*(world.start(name) for name in world.names[:4]))
         await world.all_well()
@@ -397,7 +397,7 @@ def test_zones_in_the_settings_move_nothing_and_a_plan_spreads_replicas_over_the
 
 
 @pytest.mark.parametrize("is_cut_off", [False, True])
-def test_the_only_seed_returns_with_an_empty_disk_to_its_old_places(is_cut_off):
+def test_the_only_seed_returns_with_an_empty_disk_to_its_old_replica_slots(is_cut_off):
     async def scenario(world):
         await filled(world)
         before = world.node("n2").ring.placement.replicas

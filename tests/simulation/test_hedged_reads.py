@@ -57,11 +57,11 @@ def asked(world, name):
 
 
 @pytest.mark.parametrize("fault", ["paused", "slow"])
-@pytest.mark.parametrize(("place", "r"), [(0, 2), (3, 2), (3, 1)])
-def test_a_replica_in_trouble_costs_no_read_more_than_twice_the_quiet_p99(fault, place, r):
+@pytest.mark.parametrize(("index", "r"), [(0, 2), (3, 2), (3, 1)])
+def test_a_replica_in_trouble_costs_no_read_more_than_twice_the_quiet_p99(fault, index, r):
     async def scenario(world):
         names, quorum = await written(world), ReadQuorum(n=3, r=r)
-        at, victim = names[place], names[1]
+        at, victim = names[index], names[1]
         delay(world, victim, at, -0.0008)  # so that it is the one that reads ask
         quiet_p99_s = (await latencies_s(world, at, 200, quorum))[197]
         assert asked(world, victim) > 100
@@ -99,11 +99,11 @@ def test_one_read_repairs_all_primaries_whichever_hold_the_value(r):
         await written(world)
         for at in world.names:
             await latencies_s(world, at, 20, ReadQuorum(n=3, r=3))
-            for places in ("0", "1", "2", "01", "02", "12"):
-                key = key_of(at + places)
+            for indexes in ("0", "1", "2", "01", "02", "12"):
+                key = key_of(at + indexes)
                 names = primaries(world.node(at), key)
-                for place in places:
-                    await store(world, names[int(place)], key)
+                for index in indexes:
+                    await store(world, names[int(index)], key)
                 await get(world, at, key, ReadQuorum(n=3, r=r))
                 await asyncio.sleep(0.06)
                 assert holders(world, key) == set(names)

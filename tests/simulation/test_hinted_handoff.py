@@ -44,10 +44,10 @@ NOTICED_S = 3.0
 W2 = WriteQuorum(n=3, w=2)
 STRICT = WriteQuorum(n=3, w=2, sloppy=False)
 
-ROOM_BYTES = 3_000
+QUOTA_BYTES = 3_000
 """For some thirty small hints."""
 
-LITTLE_ROOM = replace(FIVE, settings=replace(ALONE, hints_bytes_max=ROOM_BYTES, anti_entropy=True))
+SMALL_QUOTA = replace(FIVE, settings=replace(ALONE, hints_bytes_max=QUOTA_BYTES, anti_entropy=True))
 """With anti-entropy, as some hints are refused."""
 
 KEYS = [key_of(f"k{number}") for number in range(200)]
@@ -106,7 +106,7 @@ def hints_bytes(world: World) -> list[float]:
 
 
 def total(world: World, name: str) -> float:
-    """A figure of all running nodes together."""
+    """A metric of all running nodes together."""
     return sum(values_by_name(node.metrics)[name] for node in world.running())
 
 
@@ -271,8 +271,8 @@ def test_hints_never_count_for_more_nodes_than_there_are(sloppy: bool) -> None:
 
 
 @pytest.mark.slow
-def test_no_hint_that_may_be_the_only_copy_is_dropped_for_want_of_room() -> None:
-    """All replicas of some keys are away, and more is written than there is room for."""
+def test_no_hint_that_may_be_the_only_copy_is_dropped_for_want_of_space() -> None:
+    """All replicas of some keys are away, and more is written than there is space for."""
 
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -290,17 +290,17 @@ def test_no_hint_that_may_be_the_only_copy_is_dropped_for_want_of_room() -> None
                 continue
             written.append(key)
         assert 0 < len(written) < len(keys)
-        assert max(hints_bytes(world)) <= ROOM_BYTES
+        assert max(hints_bytes(world)) <= QUOTA_BYTES
         await asyncio.sleep(10)
         for name in away:
             await world.start(name)
         await all_arrived(world, written)
         assert total(world, "hints_expired_total") == 0
 
-    in_world(1, LITTLE_ROOM, scenario)
+    in_world(1, SMALL_QUOTA, scenario)
 
 
-def test_a_write_that_needs_the_room_of_a_full_coordinator_is_not_begun() -> None:
+def test_a_write_that_needs_the_space_of_a_full_coordinator_is_not_begun() -> None:
     """All replicas of some keys are away, and two nodes are left: W needs both."""
 
     async def scenario(world: World) -> None:
@@ -338,11 +338,11 @@ def test_a_write_that_needs_the_room_of_a_full_coordinator_is_not_begun() -> Non
         assert seen_in(shown).values == {"again"}
         assert not any(holders(world, key) for key in others)
 
-    in_world(1, LITTLE_ROOM, scenario)
+    in_world(1, SMALL_QUOTA, scenario)
 
 
 @pytest.mark.slow
-def test_hints_that_others_hold_make_room_for_those_that_nobody_has() -> None:
+def test_hints_that_others_hold_give_way_to_those_that_nobody_has() -> None:
     """One replica is away for long; later the two others are as well."""
 
     async def scenario(world: World) -> None:
@@ -353,8 +353,8 @@ def test_hints_that_others_hold_make_room_for_those_that_nobody_has() -> None:
         await asyncio.sleep(NOTICED_S)
         for number in range(5):
             await write(world, [key_of(f"{key.key.decode()}-{number}") for key in KEYS])
-        assert max(hints_bytes(world)) > FULLNESS_MAX * ROOM_BYTES
-        await until(lambda: max(hints_bytes(world)) <= FULLNESS_MAX * ROOM_BYTES, within_s=60)
+        assert max(hints_bytes(world)) > FULLNESS_MAX * QUOTA_BYTES
+        await until(lambda: max(hints_bytes(world)) <= FULLNESS_MAX * QUOTA_BYTES, within_s=60)
         assert total(world, "hints_expired_total") > 0
         for name in away[1:]:
             world.crash(name)
@@ -364,7 +364,7 @@ def test_hints_that_others_hold_make_room_for_those_that_nobody_has() -> None:
             await world.start(name)
         await all_arrived(world, keys[:5])
 
-    in_world(1, LITTLE_ROOM, scenario)
+    in_world(1, SMALL_QUOTA, scenario)
 
 
 @pytest.mark.slow

@@ -354,7 +354,7 @@ def test_a_node_that_was_told_a_part_and_can_reach_nobody_any_more_serves(
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_nodes_that_each_accepted_what_fills_a_book_agree_in_the_end(seed: int) -> None:
+def test_nodes_that_each_accepted_what_fills_a_registry_agree_in_the_end(seed: int) -> None:
     """What clients may change is bounded, what was accepted elsewhere is taken all the same."""
 
     async def scenario(world: World) -> None:

@@ -38,7 +38,7 @@ async def values(world: World, at: str, key: Key = KEY) -> set[str]:
     return set(seen_in(await get(world, at, key, READ_ALL)).values)
 
 
-def places(world: World) -> tuple[list[NodeId], list[NodeId]]:
+def primaries_and_others(world: World) -> tuple[list[NodeId], list[NodeId]]:
     """The primaries of the key, and the other nodes."""
     first = primaries(next(world.running()), KEY)
     return first, [name for name in world.names if name not in first]
@@ -57,7 +57,7 @@ async def hints_gone(world: World) -> None:
 def test_dataloss_a_coordinator_whose_data_is_wiped_between_blind_writes_loses_none() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        coordinator, *others = places(world)[0]
+        coordinator, *others = primaries_and_others(world)[0]
         for text in ("a", "b", "c"):
             await put(world, coordinator, KEY, text, ALL)
         world.crash(coordinator)
@@ -74,7 +74,7 @@ def test_dataloss_a_coordinator_whose_data_is_wiped_between_blind_writes_loses_n
 def test_dataloss_fb_a_fallback_that_coordinates_and_is_wiped_between_writes_loses_none() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        first, (fallback, other) = places(world)
+        first, (fallback, other) = primaries_and_others(world)
         await crash(world, *first)
         for text in ("a", "b"):
             await put(world, fallback, KEY, text, TWO)
@@ -98,7 +98,7 @@ def test_dataloss_fb2_a_fallback_that_delivered_and_forgot_coordinates_again_and
 ) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        first, (fallback, _) = places(world)
+        first, (fallback, _) = primaries_and_others(world)
         written = set[str]()
         for outage in range(3):
             await crash(world, *first)
@@ -125,7 +125,7 @@ def test_tombstone_a_tombstone_left_on_a_dead_fallback_does_not_eat_a_newer_valu
         no_handoff = replace(FIVE, settings=replace(FIVE.settings, hinted_handoff=False))
         world.options = no_handoff
         await world.start_all()
-        first, _ = places(world)
+        first, _ = primaries_and_others(world)
         await put(world, first[0], KEY, "old", ALL)
         await crash(world, first[2])
         assert await delete(world, first[0], KEY, READ, ALL)
@@ -157,7 +157,7 @@ def test_tombstone2_a_tombstone_on_a_crashed_primary_does_not_eat_a_newer_value(
 ) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        first, _ = places(world)
+        first, _ = primaries_and_others(world)
         await put(world, first[0], KEY, "old", ALL)
         assert await delete(world, first[0], KEY, READ_ALL, ALL)
         await crash(world, first[1])
@@ -185,7 +185,7 @@ def test_tombstone2_a_tombstone_on_a_crashed_primary_does_not_eat_a_newer_value(
 def test_a_tombstone_that_one_replica_dropped_and_others_keep_does_not_eat_a_newer_value() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        first, _ = places(world)
+        first, _ = primaries_and_others(world)
         await put(world, first[0], KEY, "old", ALL)
         assert await delete(world, first[0], KEY, READ_ALL, ALL)
         # The owner drops last: it is killed the moment another has.

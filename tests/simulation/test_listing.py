@@ -263,7 +263,7 @@ def test_a_replica_that_dies_in_the_middle_is_followed_by_another() -> None:
 def test_a_key_is_listed_though_one_of_the_copies_that_were_acknowledged_cannot_be_read(
     name: str,
 ) -> None:
-    """A place of the disk tells which key it is of; of a long one it does not, and others tell."""
+    """A storage key tells which key it is of; of a long one it does not, and others tell."""
 
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -275,8 +275,8 @@ def test_a_key_is_listed_though_one_of_the_copies_that_were_acknowledged_cannot_
         await world.start(empty)
         await world.all_well()
         partition = world.node("n1").ring.partition_of(encode_key(key)).to_bytes(2, "big")
-        place = storage_key_of(partition, encode_key(key))
-        world.corrupt(rotten, Table.OBJECTS, place, world.rng("rot"))
+        storage_key = storage_key_of(partition, encode_key(key))
+        world.corrupt(rotten, Table.OBJECTS, storage_key, world.rng("rot"))
         for at in world.names:
             assert await listed(world, at, STRICT_R2) == [name]
             assert await buckets(world, at, STRICT_R2) == [b"b"]

@@ -143,7 +143,7 @@ def test_a_write_is_taken_while_all_are_away_who_have_seen_its_heads() -> None:
 
 
 @pytest.mark.slow
-def test_heads_of_a_key_that_was_deleted_and_forgotten_can_be_written_with() -> None:
+def test_heads_of_a_key_that_was_deleted_and_collected_can_be_written_with() -> None:
     async def scenario(world: World) -> None:
         _, context = await miss_much(world)
         assert await delete(world, "n1", KEY, READ_ALL, ALL)

@@ -100,7 +100,7 @@ async def _write(node: Node) -> None:
     await node.coordinator.put(KEY, value, None, quorum, Conflicts.SIBLINGS, timeout_s=5)
 
 
-def test_every_figure_can_be_read_and_shares_its_names_with_no_other() -> None:
+def test_every_metric_can_be_read_and_shares_its_names_with_no_other() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         node = world.node("n1")
@@ -119,7 +119,7 @@ def test_every_figure_can_be_read_and_shares_its_names_with_no_other() -> None:
 
 
 def _stats(node: Node) -> dict[str, object]:
-    HttpServer(Api(node))  # adds its figures
+    HttpServer(Api(node))  # adds its metrics
     return node.statistics.read()
 
 
@@ -171,7 +171,7 @@ def test_reads_and_writes_at_work_are_told() -> None:
         await world.start_all()
         node = world.node("n1")
         writing = asyncio.create_task(_write(node))
-        for _ in range(2):  # its page begins at the end of the turn
+        for _ in range(2):  # its batch begins at the end of the turn
             await asyncio.sleep(0)
         assert _stats(node)["node_put_fsm_active"] == 1
         await writing
@@ -223,7 +223,7 @@ def test_a_write_shows_in_the_commits_of_all_its_replicas() -> None:
     in_world(1, Options(nodes=3), scenario)
 
 
-def test_a_read_shows_in_the_figures_of_the_node_that_was_asked() -> None:
+def test_a_read_shows_in_the_metrics_of_the_node_that_was_asked() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         node = world.node("n1")

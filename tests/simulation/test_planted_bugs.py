@@ -123,7 +123,7 @@ def test_a_tombstone_that_goes_early_is_found_as_a_value_that_is_back() -> None:
         plan = with_settings(plan, tombstone_collection=True)
         return replace(plan, mix=replace(plan.mix, delete=0.5))
 
-    check_found(planted.forgets_tombstones_early, "resurrected", with_deletes)
+    check_found(planted.collects_tombstones_early, "resurrected", with_deletes)
 
 
 @pytest.mark.thorough
@@ -264,7 +264,7 @@ def test_a_state_too_large_for_a_message_is_found_as_a_broken_protocol() -> None
 # -- scenarios of their own ------------------------------------------------------------------------
 
 
-def is_mended_by_a_read(seed: int) -> bool:
+def is_repaired_by_a_read(seed: int) -> bool:
     """Whether one read brings a replica up to date, with nothing else there to do it."""
     settings = replace(Options().settings, anti_entropy=False, hinted_handoff=False)
 
@@ -291,8 +291,8 @@ def copies(world: World, key: Key) -> set[bytes | None]:
 
 def test_read_repair_with_an_older_state_is_found_where_it_alone_must_do() -> None:
     with planted.repairs_with_the_older_state():
-        assert not is_mended_by_a_read(1)
-    assert is_mended_by_a_read(1)
+        assert not is_repaired_by_a_read(1)
+    assert is_repaired_by_a_read(1)
 
 
 def test_heads_that_cover_only_themselves_are_found_as_a_value_that_is_back() -> None:

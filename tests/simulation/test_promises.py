@@ -1,4 +1,4 @@
-"""Where time meets data types and claims: stories through the Redis door, on whole nodes."""
+"""Where time meets data types and claims: stories through the Redis front end, on whole nodes."""
 
 import asyncio
 from dataclasses import replace
@@ -357,7 +357,7 @@ def test_two_machines_whose_clocks_disagree_refuse_only_what_has_a_ttl():
             await put(ttl_s=10)
 
 
-def test_a_dump_leaves_out_no_key_by_a_clock_that_is_in_doubt():
+def test_a_dump_leaves_out_no_key_by_a_clock_that_is_not_synchronised():
     @story(replace(THREE, nodes=2))
     async def _(world, *_):
         await say(world, "n1", "SET k v EX 1800")

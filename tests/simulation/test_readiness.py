@@ -20,7 +20,9 @@ async def passing(world, names):
     """The digits of the nodes that pass for HTTP, and of those that pass for Redis."""
 
     async def obstacles(api):
-        return [api.readiness.why_not_ready(door) for door in (FrontEnd.HTTP, FrontEnd.REDIS)]
+        return [
+            api.readiness.why_not_ready(front_end) for front_end in (FrontEnd.HTTP, FrontEnd.REDIS)
+        ]
 
     found = {name: await world.ask(name, obstacles) for name in names}
     return tuple("".join(name[1] for name in names if not found[name][i]) for i in (0, 1))

@@ -91,7 +91,7 @@ async def read(
     return receipt.read, failure
 
 
-def places(world: World, key: Key) -> tuple[list[NodeId], list[NodeId]]:
+def primaries_and_others(world: World, key: Key) -> tuple[list[NodeId], list[NodeId]]:
     first = primaries(next(world.running()), key)
     return first, [name for name in world.names if name not in first]
 
@@ -103,7 +103,7 @@ def state_of_no_value() -> bytes:
 def forwarding_to_a_liar(world: World, garbled: Callable[[Reply], Reply]) -> tuple[NodeId, Key]:
     """A node that is no primary of a key, and hears something else of the writes it forwards."""
     key = key_of("k0")
-    node = world.node(places(world, key)[1][0])
+    node = world.node(primaries_and_others(world, key)[1][0])
     peers = node.links.peers
     call, send = peers.call, peers.send
 
@@ -116,10 +116,10 @@ def forwarding_to_a_liar(world: World, garbled: Callable[[Reply], Reply]) -> tup
             raise reply
         return reply
 
-    def page_lied_to(to, request, timeout_s, on_reply):
+    def batch_lied_to(to, request, timeout_s, on_reply):
         send(to, request, timeout_s, lambda by, reply: on_reply(by, heard(request, reply)))
 
-    peers.call, peers.send = lied_to, page_lied_to
+    peers.call, peers.send = lied_to, batch_lied_to
     return node.view.me, key
 
 
@@ -147,7 +147,7 @@ def test_a_write_and_a_read_of_a_healthy_cluster_tell_of_three_equal_replicas() 
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, _ = places(world, key)
+        first, _ = primaries_and_others(world, key)
         wrote, _ = await write(world, first[0], key)
         assert (wrote.coordinator, outcomes(wrote)) == (
             first[0],
@@ -170,7 +170,7 @@ def test_a_forwarded_write_tells_who_coordinated_it() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, others = places(world, key)
+        first, others = primaries_and_others(world, key)
         wrote, _ = await write(world, others[0], key)
         assert (wrote.coordinator, wrote.forwarded_by) == (first[0], others[0])
         assert wrote.hop_ms is not None
@@ -186,7 +186,7 @@ def test_stand_ins_are_named_with_the_primaries_whose_place_they_take(forwards: 
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, others = places(world, key)
+        first, others = primaries_and_others(world, key)
         world.crash(first[2])
         await asyncio.sleep(NOTICED_S)
         wrote, _ = await write(world, others[0] if forwards else first[0], key)
@@ -204,7 +204,7 @@ def test_a_replica_that_is_silent_is_named_and_so_is_who_replaced_it() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, others = places(world, key)
+        first, others = primaries_and_others(world, key)
         world.freeze(first[2])
         wrote, failure = await write(world, first[0], key)
         assert failure is None
@@ -225,7 +225,7 @@ def test_where_no_stand_in_is_left_the_coordinators_hint_is_named() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, _ = places(world, key)
+        first, _ = primaries_and_others(world, key)
         world.crash(first[2])
         await asyncio.sleep(NOTICED_S)
         wrote, _ = await write(world, first[0], key)
@@ -242,7 +242,7 @@ def test_a_read_names_whom_it_repaired() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, _ = places(world, key)
+        first, _ = primaries_and_others(world, key)
         stale = first[2]
         world.crash(stale)
         await put(world, first[0], key, "x", WRITE)
@@ -265,7 +265,7 @@ def test_a_failed_write_tells_who_has_it_all_the_same(forwards: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, others = places(world, key)
+        first, others = primaries_and_others(world, key)
         for name in first[1:]:
             world.freeze(name)
         at = others[0] if forwards else first[0]
@@ -285,7 +285,7 @@ def test_a_write_whose_time_runs_out_tells_how_far_it_came() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, _ = places(world, key)
+        first, _ = primaries_and_others(world, key)
         for name in first[1:]:
             world.freeze(name)
         wrote, failure = await write(world, first[0], key, timeout_s=0.5)
@@ -304,7 +304,7 @@ def test_a_receipt_does_not_put_a_forwarded_write_in_doubt() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, others = places(world, key)
+        first, others = primaries_and_others(world, key)
         world.freeze(first[2])
         wrote, failure = await write(world, others[0], key, timeout_s=1.0)
         assert failure is None
@@ -318,7 +318,7 @@ def test_of_a_write_whose_coordinator_is_lost_that_is_all_there_is_to_tell() -> 
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, others = places(world, key)
+        first, others = primaries_and_others(world, key)
         world.crash(first[0])
         wrote, failure = await write(world, others[0], key)
         assert isinstance(failure, OutcomeUnknown)
@@ -332,7 +332,7 @@ def test_waiting_for_a_receipt_is_not_taken_for_a_slow_write() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, others = places(world, key)
+        first, others = primaries_and_others(world, key)
         world.freeze(first[2])
         await write(world, others[0], key)
         assert world.node(others[0]).stats.put_latency.recent()["100"] < 1_000_000
@@ -347,7 +347,7 @@ def test_a_delete_tells_of_both_its_halves() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, _ = places(world, key)
+        first, _ = primaries_and_others(world, key)
         wrote, _ = await write(world, first[0], key)
 
         def request(node: Node, trace: Trace) -> Awaitable[object]:
@@ -369,7 +369,7 @@ def test_a_delete_is_left_to_a_primary_that_reaches_more() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, others = places(world, key)
+        first, others = primaries_and_others(world, key)
         await put(world, first[0], key, "x", WriteQuorum(n=3, w=3))
         world.network.cut(others[0], first[2], Cut.DROP)
         await asyncio.sleep(NOTICED_S)
@@ -393,7 +393,7 @@ def test_a_delete_that_cannot_be_stored_fails_before_it_reads() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
-        first, _ = places(world, key)
+        first, _ = primaries_and_others(world, key)
         await put(world, first[0], key, "x", WriteQuorum(n=3, w=3))
         for name in first[1:]:
             world.crash(name)
@@ -451,7 +451,7 @@ def test_a_write_that_was_stored_is_not_denied_for_a_sibling_that_makes_no_sense
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k0")
-        first = world.node(places(world, key)[0][0])
+        first = world.node(primaries_and_others(world, key)[0][0])
         replies: list[Reply] = []
         first.replica.put(ReplicaPut(encode_key(key), state_of_no_value(), ""), replies.append)
         await until(lambda: bool(replies), within_s=5)

@@ -124,8 +124,8 @@ def test_a_record_that_is_damaged_at_one_source_comes_from_the_other():
     async def scenario(world):
         await filled(world)
         for first, name in enumerate(["n1", "n2"]):
-            for place, _ in held_by(world, name)[first::10]:
-                world.machines[name].disk.corrupt(Table.OBJECTS, place, world.rng("rot"))
+            for storage_key, _ in held_by(world, name)[first::10]:
+                world.machines[name].disk.corrupt(Table.OBJECTS, storage_key, world.rng("rot"))
         await refill_begun(world)
         await refill_s(world)
         objects = world.node("n3").stores.objects

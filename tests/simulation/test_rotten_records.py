@@ -1,4 +1,4 @@
-"""Records that rot are noticed, never served, and mended from other replicas."""
+"""Records that rot are noticed, never served, and repaired from other replicas."""
 
 import asyncio
 from collections.abc import Iterable
@@ -38,7 +38,7 @@ ALONE = WriteQuorum(n=3, w=1, sloppy=False)
     ids=["objects", "trees", "both"],
 )
 @pytest.mark.parametrize("restarts", [False, True])
-def test_what_rots_is_mended_without_a_client(tables: Iterable[Table], restarts: bool) -> None:
+def test_what_rots_is_repaired_without_a_client(tables: Iterable[Table], restarts: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         for key in KEYS:
@@ -84,7 +84,7 @@ def test_hints_that_rot_are_accounted_for_and_hide_no_others(tables: Iterable[Ta
     in_world(1, Options(), scenario)
 
 
-def place_of_key(world: World, key: Key) -> bytes:
+def storage_key_in(world: World, key: Key) -> bytes:
     encoded = encode_key(key)
     partition = next(world.running()).ring.partition_of(encoded)
     return storage_key_of(partition.to_bytes(2, "big"), encoded)
@@ -100,7 +100,7 @@ def test_a_replica_that_lost_its_record_does_not_vote_for_nothing() -> None:
         await put(world, rotten, key, "acked", WriteQuorum(n=3, w=2, sloppy=False))
         await world.start(away)
         await world.all_well()
-        world.corrupt(rotten, Table.OBJECTS, place_of_key(world, key), world.rng("rot"))
+        world.corrupt(rotten, Table.OBJECTS, storage_key_in(world, key), world.rng("rot"))
         world.freeze(slow)
         world.loop.call_later(0.5, world.thaw, slow)
         state = await get(world, rotten, key, ReadQuorum(n=3, r=2, sloppy=False))
@@ -155,11 +155,11 @@ def test_a_record_whose_key_rots_costs_no_write() -> None:
         key = KEYS[0]
         first, second, _ = primaries(next(world.running()), key)
         await put(world, first, key, "a", WriteQuorum(n=3, w=3))
-        disk, place = world.machines[first].disk, place_of_key(world, key)
-        record = disk.get(Table.OBJECTS, place)
+        disk, storage_key = world.machines[first].disk, storage_key_in(world, key)
+        record = disk.get(Table.OBJECTS, storage_key)
         assert record is not None
-        disk.apply(DeleteRow(Table.OBJECTS, place))
-        disk.apply(PutRow(Table.OBJECTS, place[:-1] + bytes([place[-1] ^ 1]), record))
+        disk.apply(DeleteRow(Table.OBJECTS, storage_key))
+        disk.apply(PutRow(Table.OBJECTS, storage_key[:-1] + bytes([storage_key[-1] ^ 1]), record))
         await put(world, first, key, "b", WriteQuorum(n=3, w=3))
         state = await get(world, second, key, ReadQuorum(n=3, r=3))
         assert seen_in(state).values == {"a", "b"}
@@ -173,5 +173,5 @@ def rot(world: World, name: str, tables: Iterable[Table]) -> None:
     rng = world.rng("rot")
     disk = world.machines[NodeId(name)].disk
     for table in tables:
-        for place, _ in disk.scan(table, b"", None, 1000):
-            world.corrupt(name, table, place, rng)
+        for storage_key, _ in disk.scan(table, b"", None, 1000):
+            world.corrupt(name, table, storage_key, rng)

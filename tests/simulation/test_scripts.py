@@ -1,4 +1,4 @@
-"""Scripts that lose: stories through the Redis door, on whole nodes."""
+"""Scripts that lose: stories through the Redis front end, on whole nodes."""
 
 import asyncio
 

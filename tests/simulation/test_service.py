@@ -35,7 +35,7 @@ def test_an_answer_is_promised_in_a_steady_state_that_the_quorum_can_bear():
     in_world(0, OPTIONS, scenario)
 
 
-def test_each_kind_of_request_needs_its_own_share_of_answers():
+def test_each_kind_of_request_needs_its_own_fraction_of_answers():
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(SETTLED_S + 0.1)

@@ -22,9 +22,9 @@ NOTICED_S = 5.0
 
 async def read(world: World, at: str) -> tuple[bool, int]:
     """Whether a node finds the key, and with how many primaries."""
-    job = world.node(at).coordinator.get(KEY, R2, timeout_s=10.0)
-    state = await world.call(at, lambda _: job)
-    return not state.is_empty, job.primaries
+    request = world.node(at).coordinator.get(KEY, R2, timeout_s=10.0)
+    state = await world.call(at, lambda _: request)
+    return not state.is_empty, request.primaries
 
 
 async def delete(world: World, at: str) -> tuple[bool, bool]:

@@ -139,8 +139,8 @@ def test_large_states_long_keys_and_what_one_source_cannot_read_arrive_too():
         await filled(world, keys)
         await hold(world, world.names, large, state(B, bytes(range_streamer.PAGE_BYTES_MAX)))
         for first, name in enumerate(world.names):
-            for place, _ in held_by(world, name)[first::20]:
-                world.machines[name].disk.corrupt(Table.OBJECTS, place, world.rng("rot"))
+            for storage_key, _ in held_by(world, name)[first::20]:
+                world.machines[name].disk.corrupt(Table.OBJECTS, storage_key, world.rng("rot"))
         await grown(world)
         ring, objects = world.node("n4").ring, world.node("n4").stores.objects
         for key in map(encode_key, keys):

@@ -80,7 +80,7 @@ def test_a_new_node_cures_a_full_cluster_in_which_each_node_has_missed_writes():
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS + [key_of(f"more{number}") for number in range(400)])
-        for name in world.names:  # the last one with room takes these alone
+        for name in world.names:  # the last one with space takes these alone
             fill(world, world.names)
             world.machines[name].disk.bytes_max = 2**40
             for number in range(32):
@@ -129,7 +129,7 @@ def test_a_join_that_nobody_can_store_a_vote_for_names_the_disk():
     in_world(1, THREE, scenario)
 
 
-def test_a_node_without_room_for_its_share_is_taken_in_only_once_it_has_it():
+def test_a_node_without_free_space_for_its_share_is_taken_in_only_once_it_has_it():
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS)

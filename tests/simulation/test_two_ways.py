@@ -1,4 +1,4 @@
-"""A batch and a key request that goes on alone give the same answers, and store the same bytes."""
+"""A batch and the slow path give the same answers, and store the same bytes."""
 
 import asyncio
 from collections import Counter
@@ -47,7 +47,7 @@ VALUES = [
 ]
 
 
-def drawn_job(rng, at, key, context):
+def drawn_request(rng, at, key, context):
     """Each read quorum includes one of any two replicas, so no answer is left to chance."""
     read = ReadQuorum(n=3, r=rng.choice([2, 3]), notfound_ok=rng.random() < 0.8)
     write = WriteQuorum(n=3, w=rng.randint(1, 3))
@@ -62,28 +62,32 @@ def drawn_job(rng, at, key, context):
     return at.put(key, *what, timeout_s=5, return_state=rng.random() < 0.5)
 
 
-async def answer(job):
+async def answer(request):
     try:
-        await job
+        await request
     except DynamoError as error:
         return type(error), error.definite
-    shows_state = not isinstance(job, WriteRequest) or job.return_state
+    shows_state = not isinstance(request, WriteRequest) or request.return_state
     return (
-        shows_state and encode_siblings(job.state),
-        getattr(job, "results", []),
-        getattr(job, "clock", b""),
+        shows_state and encode_siblings(request.state),
+        getattr(request, "results", []),
+        getattr(request, "clock", b""),
     )
 
 
-def history(seed, *, declines):
-    """All answers and stored states of some waves of key requests, and the figures of the nodes."""
+def history(seed, *, falls_back):
+    """All answers and stored states of some waves of key requests, and the metrics of the nodes."""
     rng, told, metrics = Random(seed), [], Counter()
 
     async def wave(node, contexts):
-        jobs = [drawn_job(rng, node.coordinator, key, contexts.get(key)) for key in KEYS]
-        told.extend(await asyncio.gather(*map(answer, jobs)))
+        requests = [drawn_request(rng, node.coordinator, key, contexts.get(key)) for key in KEYS]
+        told.extend(await asyncio.gather(*map(answer, requests)))
         contexts.update(
-            {job.key: job.state.context() for job in jobs if not isinstance(job, WriteRequest)}
+            {
+                request.key: request.state.context()
+                for request in requests
+                if not isinstance(request, WriteRequest)
+            }
         )
 
     async def scenario(world):
@@ -95,7 +99,7 @@ def history(seed, *, declines):
             node.time.now_ms = node.time.passed_ms = lambda: now_ms
             minter = node.stores.objects.minter
             minter.mint = lambda minter=minter: (minter.actor, 0)
-            if declines:
+            if falls_back:
                 batcher._serve = lambda batch, to=batcher._fall_back: [
                     to(j, FallbackReason.LATE) for j in batch
                 ]
@@ -138,8 +142,8 @@ def test_the_read_of_an_update_asks_one_peer_and_checks_no_other():
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_both_ways_give_the_same_answers_and_store_the_same_bytes(seed):
-    paged, metrics = history(seed, declines=False)
-    alone, figures_alone = history(seed, declines=True)
-    assert paged == alone
+    batched, metrics = history(seed, falls_back=False)
+    slow_path, slow_path_metrics = history(seed, falls_back=True)
+    assert batched == slow_path
     assert metrics["keys_paged_total"] > 60
-    assert figures_alone["keys_paged_total"] == 0
+    assert slow_path_metrics["keys_paged_total"] == 0

@@ -12,7 +12,7 @@ from chaos.host.ports import free_ports
 from tests.conformance.redis.real_server import redis_server
 from tests.unit.commands.running import run
 from tests.unit.http.talk import serving
-from tests.unit.resp.talk import CLOSED, Error, Talk, connected, door
+from tests.unit.resp.talk import CLOSED, Error, Talk, connected, front_end
 
 
 async def until(talk, command, part):
@@ -26,7 +26,7 @@ async def until(talk, command, part):
 async def lab(folder):
     """A node to import into, and the servers that a test starts."""
     async with AsyncExitStack() as stack:
-        new = await stack.enter_async_context(door())
+        new = await stack.enter_async_context(front_end())
         server = await stack.enter_async_context(serving(new.node))
         yield Lab(stack, folder, new.talk, f"http://127.0.0.1:{server.port}")
 
@@ -61,10 +61,10 @@ class Lab:
         """Three masters with these keys, and a node without slots."""
         buses = free_ports(4)
         nodes = [await self.redis("--cluster-enabled", "yes", "--cluster-port", it) for it in buses]
-        for place, node in enumerate(nodes[:3]):
-            last = min(5462 * (place + 1), 16384) - 1
-            await node.ask("CLUSTER", "ADDSLOTSRANGE", 5462 * place, last)
-            await node.ask("CLUSTER", "SET-CONFIG-EPOCH", place + 1)
+        for index, node in enumerate(nodes[:3]):
+            last = min(5462 * (index + 1), 16384) - 1
+            await node.ask("CLUSTER", "ADDSLOTSRANGE", 5462 * index, last)
+            await node.ask("CLUSTER", "SET-CONFIG-EPOCH", index + 1)
         for node in nodes:
             for other, bus in zip(nodes, buses, strict=True):
                 await node.ask("CLUSTER", "MEET", "127.0.0.1", other.port, bus)

@@ -89,20 +89,20 @@ def test_windows_end_while_the_clocks_of_regions_differ(ahead_s):
     on_globe(story)
 
 
-@pytest.mark.parametrize("door", ["DEL", "SET", "HTTP", "HTTP with a context"])
-def test_a_reset_subtracts_what_it_has_seen(door):
+@pytest.mark.parametrize("via", ["DEL", "SET", "HTTP", "HTTP with a context"])
+def test_a_reset_subtracts_what_it_has_seen(via):
     async def story(globe):
         await shared(globe)
         await say(globe, "us1", "INCRBY visits 100")
         assert await everywhere(globe, "GET visits") == "100"
         globe.cut("eu", "us", Cut.REFUSE)
-        if door.startswith("HTTP"):
+        if via.startswith("HTTP"):
             found = await globe.worlds["eu"].ask(
                 "eu1", lambda api: api.datatypes.read(redis("visits"), NO_OPTIONS, 5)
             )
-            await globe.delete("eu1", redis("visits"), None if door == "HTTP" else found.context)
+            await globe.delete("eu1", redis("visits"), None if via == "HTTP" else found.context)
         else:
-            await say(globe, "eu1", "DEL visits" if door == "DEL" else "SET visits 0")
+            await say(globe, "eu1", "DEL visits" if via == "DEL" else "SET visits 0")
         await say(globe, "us1", "INCRBY visits 20")
         assert await everywhere(globe, "GET visits") == "20"
 
@@ -126,9 +126,9 @@ def test_a_key_does_not_grow_with_the_number_of_outages():
     on_globe(story, options_of(10.0, heartbeat_interval_s=2.0))
 
 
-@pytest.mark.parametrize("door", ["Redis", "HTTP"])
+@pytest.mark.parametrize("via", ["Redis", "HTTP"])
 @pytest.mark.parametrize("has_crossed", [True, False])
-def test_a_logout_is_final_where_deletes_win_and_a_new_login_lives(door, has_crossed):
+def test_a_logout_is_final_where_deletes_win_and_a_new_login_lives(via, has_crossed):
     async def story(globe):
         await shared(globe, deletes="win")
         if not has_crossed:
@@ -139,7 +139,7 @@ def test_a_logout_is_final_where_deletes_win_and_a_new_login_lives(door, has_cro
             globe.cut("eu", "us", Cut.REFUSE)
         await say(globe, "eu1", "SET session earlier EX 3600")
         await asyncio.sleep(1)
-        if door == "HTTP":
+        if via == "HTTP":
             await globe.delete("us1", redis("session"))
         else:
             await say(globe, "us1", "DEL session")
@@ -278,8 +278,8 @@ def test_a_script_that_reads_other_fields_after_an_increment_has_one_winner():
     on_globe(story)
 
 
-@pytest.mark.parametrize("door", ["Redis", "HTTP"])
-def test_a_full_region_can_delete_a_large_key_of_counters(door):
+@pytest.mark.parametrize("via", ["Redis", "HTTP"])
+def test_a_full_region_can_delete_a_large_key_of_counters(via):
     scores = AddScores(tuple((b"%d" % n, 1.0) for n in range(1000)), increments=True)
 
     async def story(globe):
@@ -289,7 +289,7 @@ def test_a_full_region_can_delete_a_large_key_of_counters(door):
         for machine in globe.worlds["eu"].machines.values():
             machine.disk.bytes_max = machine.disk.held_bytes + 2000
         await asyncio.sleep(2)  # a node looks at its disk once a second
-        if door == "HTTP":
+        if via == "HTTP":
             await globe.delete("eu1", redis("board"))
         else:
             assert await say(globe, "eu1", "DEL board") == 1

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.simulation
 
 KEY = cart("k")
 CALM = options_of(10.0)
-NO_ROOM = ["a write could not be stored"]
+DISK_FULL = ["a write could not be stored"]
 
 
 async def in_step(globe):
@@ -72,7 +72,7 @@ def test_it_is_not_enough_that_a_quorum_is_up_and_the_owner_has_the_key(properti
             await globe.wait("eu", "us", timeout_s=4)
         assert await lag_ms(globe) >= 4000
 
-    on_globe(story, CALM, excused=NO_ROOM)
+    on_globe(story, CALM, excused=DISK_FULL)
 
 
 @pytest.mark.slow
@@ -102,7 +102,7 @@ def test_a_partition_that_moves_needs_a_quorum_of_its_old_and_its_new_replicas(m
         us.machines["us4"].disk.full = False
         await globe.wait("eu", "us")
 
-    on_globe(story, CALM, excused=NO_ROOM)
+    on_globe(story, CALM, excused=DISK_FULL)
 
 
 @pytest.mark.slow
@@ -141,7 +141,7 @@ def test_a_wait_does_not_end_while_a_node_here_keeps_a_hint():
         with pytest.raises(DeadlineExceeded, match=f"{stand_in} of eu has hints"):
             await globe.wait("eu", "us", timeout_s=4)
 
-    on_globe(story, options_of(10.0, nodes=4), excused=NO_ROOM)
+    on_globe(story, options_of(10.0, nodes=4), excused=DISK_FULL)
 
 
 @pytest.mark.slow

@@ -118,12 +118,12 @@ def test_one_region_that_goes_its_own_way_does_not_stop_two_others():
 
 
 @pytest.mark.slow
-def test_a_hello_that_a_newer_mark_overtakes_fences_nothing():
+def test_a_hello_that_a_newer_rollback_counter_overtakes_fences_nothing():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
         eu1, us1 = globe.worlds["eu"].node("eu1"), globe.worlds["us"].node("us1")
-        for number in range(40):  # their collection raises the marks
+        for number in range(40):  # their collection raises the rollback counters
             await globe.put("eu2", cart(f"k{number}"), "v", ttl_s=1 + number)
         await until(lambda: us1.view.regions.rollback_counters.own > 1, within_s=30)
         for _ in range(6):

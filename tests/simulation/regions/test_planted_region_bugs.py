@@ -28,7 +28,7 @@ FOUND_BY = {
     bugs.queue_alone: stories.the_queue_is_lost_in_a_crash,
     bugs.actor_per_region: stories.two_nodes_write_at_once,
     bugs.forgets_removed_nodes: stories.a_removed_node_runs_on,
-    bugs.keeps_no_marks: stories.a_region_returns_on_old_disks,
+    bugs.keeps_no_rollback_counters: stories.a_region_returns_on_old_disks,
 }
 
 

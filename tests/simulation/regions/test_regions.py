@@ -319,7 +319,9 @@ def test_mistakes_are_refused_and_change_nothing():
         await globe.share("eu", "us", at=["eu"], **default)
         await globe.put("us1", KEY, "here first")
         await us.ask("us1", lambda api: api.buckets.change(bucket, {"last_write_wins": True}))
-        books = [node.view.regions.region_config for world in (eu, us) for node in world.running()]
+        configs = [
+            node.view.regions.region_config for world in (eu, us) for node in world.running()
+        ]
         for why, mistake in {
             "not empty in us": globe.share("eu", "us", at=["us"]),
             "last_write_wins here": globe.share("eu", "us", at=["us"], **default),
@@ -337,7 +339,7 @@ def test_mistakes_are_refused_and_change_nothing():
         }.items():
             with pytest.raises(BadRequest, match=why):
                 await mistake
-        assert books == [
+        assert configs == [
             node.view.regions.region_config for world in (eu, us) for node in world.running()
         ]
         await globe.put("eu1", Key(*bucket, b"k"), "eu serves")

@@ -134,7 +134,7 @@ def test_the_limit_follows_what_the_node_carries():
     assert node.admission.limit == pytest.approx(500, rel=0.05)
 
 
-def test_the_door_opens_again_soon_after_the_load_has_gone():
+def test_admission_opens_again_soon_after_the_load_has_gone():
     node = Node(per_s=1000)
     node.run(10, per_s=3000)
     assert node.admission.limit < 1000
@@ -153,32 +153,32 @@ def test_a_slow_node_still_takes_a_few():
 
 def test_requests_that_wait_for_something_else_are_no_queue():
     # A replica has died: a thousand writes wait two seconds for it, and the node has time.
-    door = Admission(in_flight_max=4096, queue_s_max=0.5)
+    admission = Admission(in_flight_max=4096, queue_s_max=0.5)
     for _ in range(1000):
-        door.begin()
+        admission.begin()
     for _ in range(100):
-        door.update_limit(BEAT_S)
-    assert door.limit == 4096
+        admission.update_limit(BEAT_S)
+    assert admission.limit == 4096
 
 
 def test_a_process_that_stood_still_has_learned_nothing():
-    door = Admission(in_flight_max=4096, queue_s_max=0.5)
+    admission = Admission(in_flight_max=4096, queue_s_max=0.5)
     for _ in range(1000):
-        door.begin()
-    door.update_limit(STOOD_STILL_S + 60)
-    assert door.limit == 4096
+        admission.begin()
+    admission.update_limit(STOOD_STILL_S + 60)
+    assert admission.limit == 4096
 
 
 # -- bounds --------------------------------------------------------------------------------------
 
 
 def test_nobody_is_refused_at_the_start():
-    door = Admission(in_flight_max=1000, queue_s_max=0.5)
+    admission = Admission(in_flight_max=1000, queue_s_max=0.5)
     for _ in range(1000):
-        assert not door.is_closed
-        door.begin()
-    assert door.is_closed
-    assert door.is_full
+        assert not admission.is_closed
+        admission.begin()
+    assert admission.is_closed
+    assert admission.is_full
 
 
 @given(st.lists(st.tuples(st.integers(0, 500), st.floats(0.001, 10)), max_size=60))
@@ -195,9 +195,9 @@ def test_the_limit_is_always_between_its_bounds(beats):
 
 
 def test_the_hard_bound_may_be_lower_than_the_few():
-    door = Admission(in_flight_max=3, queue_s_max=0.5)
+    admission = Admission(in_flight_max=3, queue_s_max=0.5)
     for _ in range(3):
-        door.begin()
+        admission.begin()
     for _ in range(100):
-        door.update_limit(BEAT_S + LATE_S)
-    assert door.limit == 3
+        admission.update_limit(BEAT_S + LATE_S)
+    assert admission.limit == 3

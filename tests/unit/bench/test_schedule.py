@@ -83,7 +83,7 @@ def test_a_mix_is_the_same_for_the_same_seed() -> None:
     assert choices[0] == choices[1] != choices[2]
 
 
-def test_a_mix_has_the_share_of_reads_it_should_and_reaches_every_key() -> None:
+def test_a_mix_has_the_fraction_of_reads_it_should_and_reaches_every_key() -> None:
     mix = ReadWriteMix(keys=20, read_fraction=0.25, rng=Random(1))
     choices = [mix.next() for _ in range(4000)]
     reads = sum(not choice.is_write for choice in choices if choice is not None)

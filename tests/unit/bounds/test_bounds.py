@@ -15,7 +15,7 @@ from dynamo.resp.commands.table import COMMANDS
 from tests.search import sized
 from tests.unit.bounds import http_requests, redis_requests
 from tests.unit.bounds.meter import cost_of, exchange
-from tests.unit.resp.talk import door
+from tests.unit.resp.talk import front_end
 
 pytestmark = pytest.mark.slow
 
@@ -54,17 +54,17 @@ def no_hurry(monkeypatch):
 
 
 def scaled_settings(monkeypatch, size_bytes):
-    share = size_bytes / FULL_BYTES
-    monkeypatch.setattr(pace, "TURN_STEPS", int(pace.TURN_STEPS * share))
-    monkeypatch.setattr(output, "REPLY_STEPS_MAX", int(output.REPLY_STEPS_MAX * share))
-    monkeypatch.setattr(updates, "RANKED_MAX", int(updates.RANKED_MAX * share))
-    return dict.fromkeys(("object_bytes_max", "queued_bytes_max"), int(50 * 2**20 * share))
+    fraction = size_bytes / FULL_BYTES
+    monkeypatch.setattr(pace, "TURN_STEPS", int(pace.TURN_STEPS * fraction))
+    monkeypatch.setattr(output, "REPLY_STEPS_MAX", int(output.REPLY_STEPS_MAX * fraction))
+    monkeypatch.setattr(updates, "RANKED_MAX", int(updates.RANKED_MAX * fraction))
+    return dict.fromkeys(("object_bytes_max", "queued_bytes_max"), int(50 * 2**20 * fraction))
 
 
 def beyond_bounds(costs, size_bytes, protocol):
-    share = size_bytes / FULL_BYTES
-    memory_bytes_max = FIXED_BYTES + (MEMORY_BYTES_MAX - FIXED_BYTES) * share
-    calls_max = FIXED_CALLS[protocol] + (TURN_CALLS_MAX - FIXED_CALLS[protocol]) * share
+    fraction = size_bytes / FULL_BYTES
+    memory_bytes_max = FIXED_BYTES + (MEMORY_BYTES_MAX - FIXED_BYTES) * fraction
+    calls_max = FIXED_CALLS[protocol] + (TURN_CALLS_MAX - FIXED_CALLS[protocol]) * fraction
     return {
         name: cost
         for name, cost in costs.items()
@@ -74,7 +74,7 @@ def beyond_bounds(costs, size_bytes, protocol):
 
 async def redis_costs(commands, size_bytes, settings, only=None):
     costs, contents = {}, redis_requests.contents(size_bytes)
-    async with door(**settings) as at:
+    async with front_end(**settings) as at:
         for command in commands:
             for database, fill in enumerate(contents):  # the first of a kind that it takes
                 await at.talk.pipeline(("SELECT", database), ("DEL", 1), fill)
@@ -144,7 +144,7 @@ async def test_the_costliest_routes_at_full_size():
 
 
 async def test_a_command_of_many_keys_lets_others_in():
-    async with door() as at:
+    async with front_end() as at:
         request = redis_requests.in_database(0, redis_requests.encoded("MGET", *range(2000)))
         cost = await cost_of(exchange(at.server.port, request, redis_requests.END))
         assert cost.turn_calls < 120_000

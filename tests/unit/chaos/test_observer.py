@@ -24,8 +24,8 @@ Json = dict[str, object]
 
 
 @dataclass
-class Door:
-    """A node's HTTP door.
+class HttpFrontEnd:
+    """A node's HTTP front end.
 
     Attributes:
         answers: by path; anything else ends with 503.
@@ -60,11 +60,15 @@ class Nodes:
     """Two of them, and who looks at them."""
 
     def __init__(self) -> None:
-        self.doors = {"n1": Door(), "n2": Door()}
-        for door in self.doors.values():
-            door.answers["/stats"] = {"hints_held": 0, "orphan_partitions": 0, "node_gets_total": 3}
-            door.answers["/admin/members"] = members(n1="up", n2="up")
-        self.n1, self.n2 = self.doors.values()
+        self.front_ends = {"n1": HttpFrontEnd(), "n2": HttpFrontEnd()}
+        for front_end in self.front_ends.values():
+            front_end.answers["/stats"] = {
+                "hints_held": 0,
+                "orphan_partitions": 0,
+                "node_gets_total": 3,
+            }
+            front_end.answers["/admin/members"] = members(n1="up", n2="up")
+        self.n1, self.n2 = self.front_ends.values()
 
     def compared(self, *, equal: bool = True, silent: tuple[str, ...] = ()) -> None:
         """What n1 says when it is asked whether all replicas are equal."""
@@ -87,9 +91,9 @@ def nodes() -> Nodes:
 async def observer(nodes: Nodes) -> AsyncIterator[Observer]:
     async with AsyncExitStack() as put_away:
         urls = {}
-        for node, door in nodes.doors.items():
+        for node, front_end in nodes.front_ends.items():
             application = web.Application()
-            application.router.add_route("*", "/{path:.*}", door.answer)
+            application.router.add_route("*", "/{path:.*}", front_end.answer)
             server = await put_away.enter_async_context(TestServer(application))
             urls[node] = str(server.make_url("")).rstrip("/")
         yield await put_away.enter_async_context(Observer(urls))

@@ -112,8 +112,8 @@ async def test_only_writes_that_had_no_effect_go_to_the_next_endpoint():
         with pytest.raises(BulkError) as failed:
             await client.bucket("b").put_many(dict.fromkeys("abc", b""))
     assert (keys_sent(one), keys_sent(two)) == ([["a", "b", "c"]], [["b"]])
-    [(place, error)] = failed.value.errors.items()
-    assert (place, type(error), error.definite, error.acks) == (2, QuorumError, False, 1)
+    [(index, error)] = failed.value.errors.items()
+    assert (index, type(error), error.definite, error.acks) == (2, QuorumError, False, 1)
 
 
 async def test_after_a_lost_request_each_key_says_whether_it_may_be_stored(pages_of_two):

@@ -16,7 +16,7 @@ from tests.unit.commands.reporting import knows, run, words
 from tests.unit.core.reports.situations import NOW_MS, situation
 from tests.unit.http.nodes import until
 
-ROOM = {"hints_bytes": 990, "hints_bytes_max": 1000, "hints_refused_total": 141}
+HINT_USAGE = {"hints_bytes": 990, "hints_bytes_max": 1000, "hints_refused_total": 141}
 
 
 def is_in(node, now, *, verdict=None, level=2, **more):
@@ -32,12 +32,12 @@ def is_in(node, now, *, verdict=None, level=2, **more):
         **more,
     )
     node.reports("/admin/health", msgspec.to_builtins(health))
-    node.reports("/admin/each/stats", {one.node: one.vitals and ROOM for one in now.nodes})
+    node.reports("/admin/each/stats", {one.node: one.vitals and HINT_USAGE for one in now.nodes})
 
 
 def starts(node):
     knows(node, 3)
-    node.reports("/stats", ROOM)
+    node.reports("/stats", HINT_USAGE)
     for path in ("/ping", "/admin/health", "/admin/each/stats"):
         node.says(f"GET {path}", status=503, body=b"joining\n")
 
@@ -57,8 +57,8 @@ async def test_json_counts_what_the_others_say(node):
     shown = json.loads((await run("status --json", node.url)).stdout)
     assert (shown["cluster"], shown["verdict"]["tone"]) == ("c", "warn")
     assert [(m["node"], m["up_say"], m["asked"], m["hint_room"]) for m in shown["members"]] == [
-        ("n1", 1, 1, ROOM),
-        ("n2", 1, 1, ROOM),
+        ("n1", 1, 1, HINT_USAGE),
+        ("n2", 1, 1, HINT_USAGE),
         ("n3", 1, 2, None),
     ]
 

@@ -8,12 +8,12 @@ from dynamo import Client, Value
 from dynamo.commands.transfer.requests import Requests
 from tests.unit.commands.running import run
 from tests.unit.http.talk import serving, talking
-from tests.unit.resp.talk import door
+from tests.unit.resp.talk import front_end
 
 
 @pytest.fixture
 async def at():
-    async with door() as redis, serving(redis.node) as server:
+    async with front_end() as redis, serving(redis.node) as server:
         yield SimpleNamespace(url=f"http://127.0.0.1:{server.port}", ask=redis.talk.ask)
 
 
@@ -91,7 +91,7 @@ async def test_a_write_between_the_read_and_the_write_of_an_import_stays(at, tmp
 
 
 async def test_the_console_changes_one_part_of_a_key_and_keeps_its_expiry():
-    async with door() as redis, talking(redis.node) as talk:
+    async with front_end() as redis, talking(redis.node) as talk:
         ask = redis.talk.ask
 
         async def edit(key, body):

@@ -147,7 +147,7 @@ class World:
         replica.history = History()
 
     def collect(self) -> None:
-        """The key was deleted, and all replicas forget it; clients keep their contexts."""
+        """The key was deleted, and all replicas collect it; clients keep their contexts."""
         self.generation += 1
         self.collected = frozenset(self.event_of.values())
         for replica in self.replicas:

@@ -151,9 +151,9 @@ STAMP = bytes.fromhex("238b7d8e00060a241824375842d4210d3017")
 
 @pytest.mark.parametrize(("level", "stamp"), [(2, b""), (3, b""), (4, b""), (4, STAMP)])
 def test_a_redis_string_is_passed_on_as_bytes_with_the_same_result(level, stamp):
-    life = Content(Kind.STRING, ContentNode((Text(A, 1, 0, b"v"),)), 0, 5)
+    incarnation = Content(Kind.STRING, ContentNode((Text(A, 1, 0, b"v"),)), 0, 5)
     state = EMPTY.write(
-        A, encode_value(to_value(Version({A: 1}, [life], level, stamp=stamp), 0)), {}, 0
+        A, encode_value(to_value(Version({A: 1}, [incarnation], level, stamp=stamp), 0)), {}, 0
     )
     [dumped] = checked_states([KEY], [encode_siblings(state)], level)
     assert dumped.plain_until_ms == 5

@@ -1,4 +1,4 @@
-"""Replicas forget a deleted key one after the other, while clients continue to write it.
+"""Replicas collect a deleted key one after the other, while clients continue to write it.
 
 Uses the causal histories of `model_causality`, and adds states in which only some replicas have
 dropped a tombstone. Before the first one drops it, all replicas hold the same state and no older

@@ -17,7 +17,7 @@ BAD = [
 
 
 def test_jitter_spreads_a_ttl_in_both_directions():
-    instants = [Lifetime(60, 0.1).expires_at_ms(1000, share) for share in (0, 0.5, 1)]
+    instants = [Lifetime(60, 0.1).expires_at_ms(1000, fraction) for fraction in (0, 0.5, 1)]
     assert instants == [55_000, 61_000, 67_000]
 
 

@@ -42,7 +42,7 @@ def test_a_key_with_many_siblings_pushes_older_keys_out():
     assert (session.entry(b"old"), len(session.entry(b"new").context)) == (None, 100)
 
 
-def test_a_write_that_has_not_seen_the_mark_is_added_to_it():
+def test_a_write_that_has_not_seen_the_session_entry_is_added_to_it():
     session = session_of(written_by(A), 1)
     session.record_write(b"k", written_by(B), 2)
     assert session.entry(b"k") == SessionEntry({A: 1, B: 1}, 1)

@@ -330,7 +330,7 @@ def test_a_superseded_value_that_arrives_late_stays_gone() -> None:
     assert [value for _, value in overwritten.merge(late).dots()] == [b"new"]
 
 
-def test_a_forgotten_state_does_not_mint_a_dot_again() -> None:
+def test_a_collected_state_does_not_mint_a_dot_again() -> None:
     deleted = EMPTY.write(A, b"v1", {}, 0)
     deleted = deleted.write(A, b"tombstone", deleted.context(), 1)
     stale = deleted.context()
@@ -339,13 +339,13 @@ def test_a_forgotten_state_does_not_mint_a_dot_again() -> None:
     assert {v for _, v in written.write(A, b"v4", stale, 3).dots()} == {b"v3", b"v4"}
 
 
-def test_a_forgotten_state_restored_by_an_old_context_does_not_mint_a_dot_again() -> None:
+def test_a_collected_state_restored_by_an_old_context_does_not_mint_a_dot_again() -> None:
     state = EMPTY
     old: list[Context] = []
     for n in range(5):
         state = state.write(A, b"%d" % n, state.context(), n)
         old.append(state.context())
-    # All replicas forget; the context of the third write restores some of the dots.
+    # All replicas collect it; the context of the third write restores some of the dots.
     elsewhere = EMPTY.write(B, b"b", old[2], 0)
     written = EMPTY.merge(elsewhere).write(A, b"a", {}, minted_count=5)
     latest = EMPTY.write(C, b"c", old[4], 0)

@@ -129,8 +129,8 @@ def add_members(node, **tokens):
     node.view.placement_is_stored(placement)
 
 
-class HeldJobs:
-    """Lets the batches of a node decline these key requests, and holds them until the test lets
+class HeldKeyRequests:
+    """Sends these key requests of a node down the slow path, and holds them until the test lets
     them go.
 
     Attributes:
@@ -170,7 +170,7 @@ class HeldJobs:
             self.waiting -= 1
 
 
-class HeldReads(HeldJobs):
+class HeldReads(HeldKeyRequests):
     def __init__(self, node):
         super().__init__(node, lambda key_request: not isinstance(key_request, WriteRequest))
 

@@ -38,7 +38,7 @@ def basic(user, password):
 ADMIN = basic("local-admin", "of this start")
 
 
-class Door:
+class HttpFrontEnd:
     def __init__(self, server, talk):
         self.server, self.talk, self._made = server, talk, 0
 
@@ -64,13 +64,13 @@ class Door:
 
 
 @asynccontextmanager
-async def door(logins="required"):
+async def front_end(logins="required"):
     async with (
         running(logins=logins) as node,
         serving(node, local_password="of this start") as server,
         connected(server) as talk,
     ):
-        yield Door(server, talk)
+        yield HttpFrontEnd(server, talk)
 
 
 @pytest.fixture
@@ -113,7 +113,7 @@ def test_only_routes_without_data_are_public():
 
 
 async def test_each_route_takes_exactly_the_grants_that_it_names():
-    async with door() as at:
+    async with front_end() as at:
         logins = {}
 
         async def having(grants):
@@ -156,7 +156,7 @@ async def test_each_route_takes_exactly_the_grants_that_it_names():
     ],
 )
 async def test_no_spelling_reaches_what_is_not_granted(method, path):
-    async with door() as at:
+    async with front_end() as at:
         login = await at.user(
             (Permission.GET, "default", "b"),
             (Permission.GET_BUCKET, "default", "b"),
@@ -167,7 +167,7 @@ async def test_no_spelling_reaches_what_is_not_granted(method, path):
 
 
 async def test_refusals_are_riaks():
-    async with door() as at:
+    async with front_end() as at:
         told = await at.talk.ask("GET", OBJECT, {})
         assert (told.status, told.headers["www-authenticate"]) == (401, 'Basic realm="Riak"')
         told = await at.talk.ask("PUT", OBJECT, {**PLAIN, **await at.user(name="u")}, b"x")
@@ -179,12 +179,12 @@ async def test_refusals_are_riaks():
     "header", ["", "Basic", "Basic !", "Basic dXNlcg==", "Bearer x", "Basic é"]
 )
 async def test_a_malformed_login_is_none(header):
-    async with door() as at:
+    async with front_end() as at:
         assert await at.status("GET", OBJECT, {"Authorization": header}) == 401
 
 
 async def test_a_public_route_needs_no_login_but_checks_one_that_is_sent():
-    async with door() as at:
+    async with front_end() as at:
         assert await at.status("GET", "/ping", {}) == 200
         assert await at.status("GET", "/ping", basic("app", "wrong")) == 401
 
@@ -193,7 +193,7 @@ async def test_a_public_route_needs_no_login_but_checks_one_that_is_sent():
 async def test_other_machines_need_tls_and_are_never_the_local_administrator(
     monkeypatch, is_encrypted, statuses
 ):
-    async with door() as at:
+    async with front_end() as at:
         login = await at.user((Permission.GET,))
         monkeypatch.setattr(
             connection, "origin_of", lambda _: ConnectionOrigin("::2", False, is_encrypted)
@@ -203,7 +203,7 @@ async def test_other_machines_need_tls_and_are_never_the_local_administrator(
 
 @pytest.mark.parametrize("logins", ["off", "trial"])
 async def test_without_required_logins_only_users_are_locked(logins, caplog):
-    async with door(logins) as at:
+    async with front_end(logins) as at:
         nobody = await at.user()
         for login in ({}, nobody, basic("app", "wrong")):
             assert await at.status("GET", OBJECT, login) == 404
@@ -215,7 +215,7 @@ async def test_without_required_logins_only_users_are_locked(logins, caplog):
 
 
 async def test_a_chosen_password_is_hashed_once_and_ends_when_it_is_changed(quick_scrypt):
-    async with door() as at:
+    async with front_end() as at:
         old = await at.user((Permission.GET,), name="app", password="with:a colon")
         statuses = await asyncio.gather(*(at.status("GET", OBJECT, old) for _ in range(20)))
         assert (statuses, len(quick_scrypt)) == ([404] * 20, 1)
@@ -226,7 +226,7 @@ async def test_a_chosen_password_is_hashed_once_and_ends_when_it_is_changed(quic
 
 
 async def test_guesses_are_slowed_down_and_lock_out_no_working_login(quick_scrypt):
-    async with door() as at:
+    async with front_end() as at:
         working = await at.user((Permission.GET,), name="app", password="a chosen one")
         assert await at.status("GET", OBJECT, working) == 404
         await at.user(name="idle", password="another one")
@@ -239,7 +239,7 @@ async def test_guesses_are_slowed_down_and_lock_out_no_working_login(quick_scryp
 
 
 async def test_a_worker_with_the_old_password_does_not_lock_out_the_new_one(quick_scrypt):
-    async with door() as at:
+    async with front_end() as at:
         old = await at.user((Permission.GET,), name="app", password="the old password")
         await at.change("POST", "app", password="the new password")
         quick_scrypt.clear()
@@ -251,14 +251,14 @@ async def test_a_worker_with_the_old_password_does_not_lock_out_the_new_one(quic
 
 @pytest.mark.parametrize("ahead", [None, generate_password(bytes(range(200, 232)))])
 async def test_guesses_do_not_lock_out_a_generated_password_that_was_never_used(ahead):
-    async with door() as at:
+    async with front_end() as at:
         login = await at.user((Permission.GET,), name="app", password=ahead)
         assert [await at.status("GET", OBJECT, basic("app", n)) for n in range(6)][-1] == 429
         assert await at.status("GET", OBJECT, login) == 404
 
 
 async def test_neither_a_proxy_on_the_machine_nor_a_stored_hash_logs_in():
-    async with door() as at:
+    async with front_end() as at:
         password = (await at.change("PUT", "app"))["password"]
         stored = b"app:" + hash_generated(password.encode())
         for login in (
@@ -270,9 +270,9 @@ async def test_neither_a_proxy_on_the_machine_nor_a_stored_hash_logs_in():
         assert await at.status("GET", "/admin/me", basic("app", password)) == 200
 
 
-async def test_pages_serve_what_users_really_send():
+async def test_batches_serve_what_users_really_send():
     """The project's client with its timeouts, a login with a rate limit, TTLs and request ids."""
-    async with door() as at:
+    async with front_end() as at:
         grants = (Permission.GET,), (Permission.PUT,)
         login = await at.user(*grants, name="app", password="a long password", requests_per_s=999)
         url = f"http://127.0.0.1:{at.server.port}"
@@ -287,7 +287,7 @@ async def test_pages_serve_what_users_really_send():
 
 
 async def test_a_user_above_its_rate_is_told_when_to_come_back_and_others_go_on():
-    async with door() as at:
+    async with front_end() as at:
         greedy = await at.user((Permission.GET,), requests_per_s=1)
         other = await at.user((Permission.GET,))
         answers = [await at.talk.ask("GET", OBJECT, greedy) for _ in range(20)]
@@ -299,7 +299,7 @@ async def test_a_user_above_its_rate_is_told_when_to_come_back_and_others_go_on(
 @pytest.mark.slow
 async def test_no_secret_is_logged_or_shown_again(caplog):
     caplog.set_level(logging.DEBUG)
-    async with door() as at:
+    async with front_end() as at:
         login = await at.user((Permission.GET,), name="app", password="secret-one")
         generated = (await at.change("PUT", "other"))["password"]
         for wrong in (basic("app", "secret-two"), basic("secret-three", "app")):

@@ -304,8 +304,8 @@ class SharedMachine:
     async def request(self, pacer):
         await asyncio.sleep(self._rng.expovariate(self.REQUESTS_PER_S))
         self._worked_s = [at_s for at_s in self._worked_s if at_s > self._loop.time() - 0.05]
-        free_share = max(1 - 4 * len(self._worked_s) / 0.05 / self.UNITS_PER_S_MAX, 0.01)
-        self.latencies_s.append(self._rng.expovariate(free_share / self.MEAN_S))
+        free_fraction = max(1 - 4 * len(self._worked_s) / 0.05 / self.UNITS_PER_S_MAX, 0.01)
+        self.latencies_s.append(self._rng.expovariate(free_fraction / self.MEAN_S))
         pacer.observe(self.latencies_s[-1])
 
     async def work(self, pacer):

@@ -1,4 +1,4 @@
-"""The counts of a node, and its figures."""
+"""The counts of a node, and its metrics."""
 
 from collections.abc import Sequence
 from dataclasses import fields, replace
@@ -28,14 +28,14 @@ def _histogram(stats: Stats, name: str) -> Histogram:
     return next(f for f in stats.metrics if isinstance(f, Histogram) and f.name == name)
 
 
-def test_every_count_is_a_figure_with_a_help_of_its_own() -> None:
+def test_every_count_is_a_metric_with_a_help_of_its_own() -> None:
     metrics = Counters().metrics()
     assert [metric.name for metric in metrics] == [field.name for field in fields(Counters)]
     assert all(isinstance(metric, Count) and " " in metric.help for metric in metrics)
     assert len({metric.help for metric in metrics}) == len(metrics)
 
 
-def test_figures_show_the_current_counts() -> None:
+def test_metrics_show_the_current_counts() -> None:
     stats = Stats(_Clock())
     before = values_by_name(stats.metrics)
     stats.counters.hints_rehomed += 3

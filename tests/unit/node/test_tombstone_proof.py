@@ -76,7 +76,7 @@ async def value_is_at_a_stranger() -> bool:
 
 
 async def value_is_new() -> bool:
-    """A value is written after the question, and before the request to forget the key."""
+    """A value is written after the question, and before the request to collect the key."""
     cluster = await settled(Cluster())
     member = cluster.members[cluster.primaries[1]]
     cluster.before[member.view.me, TombstoneCollect, 1] = lambda: member.store(cluster.key, LIVE)

@@ -1,4 +1,4 @@
-"""The waits before a deleted key is forgotten outlast everything that may still happen."""
+"""The waits before a deleted key is collected outlast everything that may still happen."""
 
 import pytest
 

@@ -166,7 +166,7 @@ class Cluster:
         asked: number of questions by node and type.
         before: called before a node answers its n-th question of a type; may return the answer.
         after: called after a node has answered a question of a type.
-        collects: the nodes that were asked to forget the key, in order.
+        collects: the nodes that were asked to collect the key, in order.
         key: a key.
         primaries: the primaries of the key.
         others: the other nodes.

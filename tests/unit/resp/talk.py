@@ -9,7 +9,7 @@ from dynamo.http.server.clients import ClientConnections
 from dynamo.node.node import Node
 from dynamo.node.requests.key_request import WriteRequest
 from dynamo.resp.server import RespServer
-from tests.unit.http.nodes import HeldJobs, running
+from tests.unit.http.nodes import HeldKeyRequests, running
 
 CLOSED = "(closed)"
 
@@ -74,7 +74,7 @@ async def connected(port):
 
 
 @dataclass
-class Door:
+class RespFrontEnd:
     node: Node
     api: Api
     server: RespServer
@@ -85,13 +85,13 @@ class Door:
         return connected(self.server.port)
 
 
-class HeldUpdates(HeldJobs):
+class HeldUpdates(HeldKeyRequests):
     def __init__(self, at):
-        super().__init__(at.node, lambda job: isinstance(job, WriteRequest))
+        super().__init__(at.node, lambda request: isinstance(request, WriteRequest))
 
 
 @asynccontextmanager
-async def door(*, connections_max=100, **settings):
+async def front_end(*, connections_max=100, **settings):
     """A node that is alone, its Redis port, and one connection."""
     async with running(**settings) as node:
         api, clients = Api(node, local_password="of this start"), ClientConnections(connections_max)
@@ -99,7 +99,7 @@ async def door(*, connections_max=100, **settings):
         await server.start()
         try:
             async with connected(server.port) as talk:
-                yield Door(node, api, server, clients, talk)
+                yield RespFrontEnd(node, api, server, clients, talk)
         finally:
             await server.stop()
             await clients.drain()

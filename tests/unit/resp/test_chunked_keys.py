@@ -20,7 +20,7 @@ from dynamo.errors import ObjectTooLarge
 from dynamo.node.extensions.collections import member_reads
 from tests.unit.commands.running import run
 from tests.unit.http.talk import serving, talking
-from tests.unit.resp.talk import door
+from tests.unit.resp.talk import front_end
 
 NAMES = sorted(f"m{at}" for at in range(100))
 KEY, BUCKET = Key(*DATABASES[0], b"k"), "/types/redis/buckets/0"
@@ -38,7 +38,7 @@ def stored(at):
 
 async def test_a_bulk_read_shows_the_members_and_counts_their_size(monkeypatch):
     monkeypatch.setattr(objects, "BYTES_MAX", 3000)
-    async with door() as at, serving(at.node) as server:
+    async with front_end() as at, serving(at.node) as server:
         await at.talk.ask("SADD", "k", *NAMES)
         async with Client([f"http://127.0.0.1:{server.port}"], direct=False) as client:
             [found] = await client.bucket("0", bucket_type="redis").get_many(["k"])
@@ -48,7 +48,7 @@ async def test_a_bulk_read_shows_the_members_and_counts_their_size(monkeypatch):
 
 
 async def test_it_is_exported_as_one_record_which_an_import_finds_equal(tmp_path):
-    async with door() as at, serving(at.node) as server:
+    async with front_end() as at, serving(at.node) as server:
         at.url, file = f"http://127.0.0.1:{server.port}", tmp_path / "k.jsonl"
         assert await at.talk.ask("SADD", "k", *range(1100)) == 1100
         await run(at, "export", "0", str(file), "--type", "redis")
@@ -60,7 +60,7 @@ async def test_it_is_exported_as_one_record_which_an_import_finds_equal(tmp_path
 async def test_a_request_names_any_number_of_members_that_it_lacks(monkeypatch):
     monkeypatch.setattr(chunked, "NAMED_MAX", 300)
     monkeypatch.setattr(chunked, "SELECTED_MAX", 100)
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("SADD", "k", *NAMES)
         assert await at.talk.ask("SMISMEMBER", "k", *range(400), "m1") == [0] * 400 + [1]
         changes = ("SREM", "k", "m0"), ("SREM", "k", *range(400), "m0", "m1"), ("SADD", "k", 1)
@@ -72,7 +72,7 @@ async def test_a_request_names_any_number_of_members_that_it_lacks(monkeypatch):
 
 
 async def test_siblings_that_have_emptied_each_other_are_no_key():
-    async with door() as at, talking(at.node) as talk:
+    async with front_end() as at, talking(at.node) as talk:
         await at.node.bucket_properties.change(DATABASES[0], {"r": 1, "w": 1})
         await at.talk.ask("SADD", "k", *NAMES)
         seen, its = decode_siblings(stored(at)).seen(), at.node.properties.of(DATABASES[0])
@@ -103,7 +103,7 @@ async def test_only_a_few_large_answers_grow_at_once(monkeypatch):
 
     monkeypatch.setattr(member_reads, "LARGE_BYTES", 500)
     monkeypatch.setattr(selecting.Selector, "advance", watched)
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("SADD", "k", *NAMES)
         views = await asyncio.gather(*(at.api.objects.get(KEY, NO_OPTIONS, 5) for _ in range(6)))
         assert ({len(view.content.value) for view in views}, max(counts)) == ({100}, 2)

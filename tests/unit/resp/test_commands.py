@@ -17,27 +17,27 @@ from dynamo.resp.commands.table import COMMANDS
 from tests.conformance.redis.replay import EDGES, differences
 from tests.search import SEARCH, sized
 from tests.unit.http.nodes import BUCKET_TYPES, HeldReads, until
-from tests.unit.resp.talk import HeldUpdates, door, encoded
+from tests.unit.resp.talk import HeldUpdates, encoded, front_end
 
 DEFINITE = QuorumError("W", needed=2, got=1, definite=True)
 
 
 def fail_updates(at, errors):
     """Updates of these keys raise these errors."""
-    alone = HeldUpdates(at)
-    write = alone._slow_path
-    alone.let_go.set()
+    held = HeldUpdates(at)
+    write = held._slow_path
+    held.let_go.set()
 
-    async def failing(job):
-        job.error = errors.get(job.key.key)
-        if job.error is None:
-            await write(job)
+    async def failing(request):
+        request.error = errors.get(request.key.key)
+        if request.error is None:
+            await write(request)
 
-    alone._slow_path = failing
+    held._slow_path = failing
 
 
 async def test_edge_values_options_and_wrong_types_are_answered_as_by_redis():
-    async with door() as at:
+    async with front_end() as at:
         address = ("127.0.0.1", at.server.port)
         assert await asyncio.to_thread(list, differences(address, EDGES)) == []
 
@@ -45,7 +45,7 @@ async def test_edge_values_options_and_wrong_types_are_answered_as_by_redis():
 async def test_damaged_input_never_fails_inside(caplog):
     rng = Random(SEARCH.seed)
     words = ["k", "", "0", "-1", 2**63, "EX", "GET", "MATCH", "[", "TYPE", "AUTH", b"\xff\r\n"]
-    async with door() as at:
+    async with front_end() as at:
         for _ in range(sized(40, thorough=2000)):
             names = [one.name.split("|") for one in rng.choices(COMMANDS, k=12)]
             commands = [encoded(*name, *rng.choices(words, k=rng.randrange(4))) for name in names]
@@ -62,14 +62,14 @@ async def test_damaged_input_never_fails_inside(caplog):
 
 @pytest.mark.parametrize("name", ["FCALL", "XADD", "SUNIONSTORE", "SPUBLISH", "WAIT"])
 async def test_what_the_store_cannot_do_is_refused_with_a_reason(name):
-    async with door() as at:
+    async with front_end() as at:
         assert (await at.talk.ask(name, "k", 1)).startswith(f"UNSUPPORTED {name} is not ")
 
 
 async def test_a_refusal_begins_with_err_only_where_redis_refuses_too():
     only_here = [("SETBIT", "k", 1, 1), ("CONFIG", "SET", "save", ""), ("SET", "", 1)]
     in_redis_too = [("CLUSTER", "INFO"), ("CLIENT", "MAINT_NOTIFICATIONS"), ("RENAME", "a", "b")]
-    async with door() as at:
+    async with front_end() as at:
         assert {reply.code for reply in await at.talk.pipeline(*only_here)} == {"UNSUPPORTED"}
         assert {reply.code for reply in await at.talk.pipeline(*in_redis_too)} == {"ERR"}
         at.node.view.level = 1
@@ -77,19 +77,19 @@ async def test_a_refusal_begins_with_err_only_where_redis_refuses_too():
 
 
 async def test_reset_makes_a_connection_as_new():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.pipeline(("SELECT", 1), ("SET", "a", 1), ("CLIENT", "SETNAME", "x"))
         *_, reset = await at.talk.pipeline(("MULTI",), ("SET", "a", 2), ("RESET",))
         assert reset == "RESET"
         await at.talk.pipeline(("SUBSCRIBE", "+sdown"), ("RESET",))
         assert await at.talk.pipeline(("GET", "a"), ("CLIENT", "GETNAME")) == [None, None]
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         login = ("AUTH", "local-admin", "of this start")
         assert (await at.talk.pipeline(login, ("RESET",), ("PING",)))[-1].code == "NOAUTH"
 
 
 async def test_memory_usage_grows_with_the_value():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("MSET", "a", "v", "b", "v" * 1001)
         small = await at.talk.ask("MEMORY", "USAGE", "a")
         assert 1000 <= await at.talk.ask("MEMORY", "USAGE", "b", "SAMPLES", 0) - small < 1010
@@ -97,7 +97,7 @@ async def test_memory_usage_grows_with_the_value():
 
 
 async def test_info_counts_connections_and_commands():
-    async with door() as at, at.another() as other:
+    async with front_end() as at, at.another() as other:
         await other.pipeline(("PING",), ("GET", "a"), ("PING",))
         lines = (await at.talk.ask("INFO", "clients", "STATS")).split()
         assert {b"connected_clients:2", b"total_commands_processed:3"} <= {*lines}
@@ -110,7 +110,7 @@ async def test_info_counts_connections_and_commands():
 )
 async def test_the_increments_of_a_multi_may_exceed_64_bits_while_the_counter_does_not(assign, add):
     most = 2**63 - 1
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask(*assign, -most)
         *_, replies = await at.talk.pipeline(("MULTI",), (*add, 1), (*add, most), ("EXEC",))
         assert replies == [1 - most, 1]
@@ -118,7 +118,7 @@ async def test_the_increments_of_a_multi_may_exceed_64_bits_while_the_counter_do
 
 
 async def test_an_exec_with_an_argument_ends_its_multi():
-    async with door() as at:
+    async with front_end() as at:
         *_, refused = await at.talk.pipeline(("MULTI",), ("SET", "a", 1), ("EXEC", "now"))
         assert refused.code == "EXECABORT"
         assert await at.talk.ask("GET", "a") is None
@@ -138,7 +138,7 @@ async def test_an_exec_with_an_argument_ends_its_multi():
     ],
 )
 async def test_tryagain_is_said_only_if_nothing_can_have_changed(errors, commands, begins):
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("SET", "old", 1)
         fail_updates(at, errors)
         *_, last = await at.talk.pipeline(*commands)
@@ -148,7 +148,7 @@ async def test_tryagain_is_said_only_if_nothing_can_have_changed(errors, command
 
 
 async def test_below_level_4_a_flush_goes_key_by_key_and_says_if_some_remain():
-    async with door() as at:
+    async with front_end() as at:
         at.node.view.level = 3
         assert await at.talk.pipeline(("SET", "a", 1), ("FLUSHDB",), ("DBSIZE",)) == ["OK", "OK", 0]
         await at.talk.ask("MSET", "old", 1, "a", 1)
@@ -158,20 +158,20 @@ async def test_below_level_4_a_flush_goes_key_by_key_and_says_if_some_remain():
 
 
 async def test_no_client_can_name_a_key_of_another_generation():
-    async with door() as at:
+    async with front_end() as at:
         assert "reserved" in await at.talk.ask("MSET", "a", 1, generation_tag(1) + b"b", 2)
         assert await at.talk.ask("SET", b"b" + generation_tag(1), 2) == "OK"
         assert await at.talk.ask("KEYS", "*") == [b"b" + generation_tag(1)]
 
 
 async def test_a_bad_key_refuses_a_whole_command():
-    async with door() as at:
+    async with front_end() as at:
         assert "8192 bytes" in await at.talk.ask("MSET", "a", 1, "k" * 8193, 2)
         assert await at.talk.ask("DBSIZE") == 0
 
 
 async def test_a_pipeline_runs_keys_side_by_side_and_each_key_in_order():
-    async with door() as at:
+    async with front_end() as at:
         held = HeldUpdates(at)
         at.talk.send(*[("INCR", f"k{number % 10}") for number in range(30)])
         await until(lambda: len(set(held.keys)) == 10)
@@ -181,7 +181,7 @@ async def test_a_pipeline_runs_keys_side_by_side_and_each_key_in_order():
 
 
 async def test_a_large_command_works_on_a_bounded_number_of_keys_and_counts_them():
-    async with door() as at:
+    async with front_end() as at:
         held = HeldReads(at.node)
         at.talk.send(("EXISTS", *range(200)))
         await until(lambda: held.waiting == keys.AT_ONCE_MAX)
@@ -191,8 +191,8 @@ async def test_a_large_command_works_on_a_bounded_number_of_keys_and_counts_them
         assert held.waiting_max == keys.AT_ONCE_MAX
 
 
-async def test_reads_of_a_pipeline_share_pages_and_still_follow_the_writes_of_their_keys():
-    async with door() as at:
+async def test_reads_of_a_pipeline_share_batches_and_still_follow_the_writes_of_their_keys():
+    async with front_end() as at:
         await at.talk.ask("MSET", "a", 1, "b", 2, "c", 3)
         replies = await at.talk.pipeline(
             ("MGET", "a", "b", "c", "d"), ("SET", "c", 4), ("GET", "c")
@@ -202,7 +202,7 @@ async def test_reads_of_a_pipeline_share_pages_and_still_follow_the_writes_of_th
 
 
 async def test_an_overloaded_node_refuses_commands_with_keys():
-    async with door(requests_in_flight_max=1) as at:
+    async with front_end(requests_in_flight_max=1) as at:
         at.api.admission.begin()
         refused, pong = await at.talk.pipeline(("SET", "a", 1), ("PING",))
         assert (refused.code, pong) == ("TRYAGAIN", "PONG")
@@ -212,11 +212,11 @@ async def test_an_overloaded_node_refuses_commands_with_keys():
 
 async def test_commands_that_have_not_begun_in_time_are_refused(monkeypatch):
     monkeypatch.setattr(plans, "TIMEOUT_S", 0.05)
-    async with door() as at:
+    async with front_end() as at:
 
-        async def hang(job):
+        async def hang(request):
             await asyncio.sleep(0.06)
-            job.error = OutcomeUnknown("no answer")
+            request.error = OutcomeUnknown("no answer")
 
         held = HeldUpdates(at)
         held._slow_path = hang
@@ -226,7 +226,7 @@ async def test_commands_that_have_not_begun_in_time_are_refused(monkeypatch):
 
 
 async def test_a_scan_can_go_on_from_any_connection_and_finds_each_key_once():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("MSET", *(word for number in range(60) for word in (number, "v")))
         cursor, pages = None, []
         while cursor != b"0":
@@ -238,7 +238,7 @@ async def test_a_scan_can_go_on_from_any_connection_and_finds_each_key_once():
 
 
 async def test_flushall_empties_the_databases_and_no_other_bucket():
-    async with door() as at:
+    async with front_end() as at:
         others = [Key(b"redis", b"16", b"k"), Key(b"default", b"0", b"k")]
         for key in [*others, Key(b"redis", b"0", b"plain")]:
             await at.api.objects.put(key, Value(body=b"v", content_type="a/b"), None, NO_OPTIONS, 5)
@@ -252,14 +252,14 @@ async def test_flushall_empties_the_databases_and_no_other_bucket():
 
 
 async def test_at_level_1_commands_with_keys_are_refused():
-    async with door() as at:
+    async with front_end() as at:
         at.node.view.level = 1
         assert "dynamo cluster upgrade" in await at.talk.ask("SET", "a", 1)
         assert await at.talk.ask("PING") == "PONG"
 
 
 async def test_at_level_2_sorted_sets_and_pops_are_refused():
-    async with door() as at:
+    async with front_end() as at:
         at.node.view.level = 2
         writes = ("ZADD", "a", 1, "m"), ("ZREM", "a", "m"), ("ZPOPMIN", "a"), ("SPOP", "a")
         assert all("needs level 3" in reply for reply in await at.talk.pipeline(*writes))
@@ -267,14 +267,14 @@ async def test_at_level_2_sorted_sets_and_pops_are_refused():
 
 
 async def test_a_node_that_has_not_joined_says_so():
-    async with door(joins=False) as at:
+    async with front_end(joins=False) as at:
         assert (await at.talk.ask("GET", "a")).code == "TRYAGAIN"
         assert b"loading:1" in await at.talk.ask("INFO")
 
 
 async def test_a_type_redis_of_the_cluster_is_used_only_once_it_is_strict(monkeypatch):
     monkeypatch.setitem(BUCKET_TYPES, "redis", {})
-    async with door() as at:
+    async with front_end() as at:
         assert "of its own" in await at.talk.ask("FLUSHALL")
         assert not await at.api.buckets.change(Bucket(b"redis", b""), {"sloppy_quorum": False})
         assert await at.talk.ask("SET", "a", 1) == "OK"

@@ -8,7 +8,7 @@ from dynamo.http.server import clients
 from dynamo.resp import connection
 from dynamo.resp.session import WORDS_MAX
 from tests.unit.http.nodes import until
-from tests.unit.resp.talk import CLOSED, HeldUpdates, door, encoded
+from tests.unit.resp.talk import CLOSED, HeldUpdates, encoded, front_end
 
 MIB = 2**20
 SMALL = {"object_bytes_max": MIB, "queued_bytes_max": MIB}
@@ -22,14 +22,14 @@ VALUE = bytes(MIB // 2)
     [b"POST / HTTP/1.1\r\n", b"GET /x HTTP/1.1\r\nhost: x\r\n", b"MULTI\r\nPOST / HTTP/1.1\r\n"],
 )
 async def test_a_web_page_cannot_send_commands(head):
-    async with door() as at, at.another() as page:
+    async with front_end() as at, at.another() as page:
         page.writer.write(head + b"\r\nSET k v\r\nEXEC\r\n")
         assert (await page.reader.read()).endswith(b"not HTTP\r\n")
         assert await at.talk.ask("EXISTS", "k") == 0
 
 
 async def test_commands_before_the_end_of_input_or_an_error_are_answered():
-    async with door() as at:
+    async with front_end() as at:
         at.talk.writer.write(b"INCR n\r\n" * 100 + b"*1\r\n$x\r\nINCR n\r\n")
         at.talk.writer.write_eof()
         assert [await at.talk.read() for _ in range(100)] == list(range(1, 101))
@@ -38,7 +38,7 @@ async def test_commands_before_the_end_of_input_or_an_error_are_answered():
 
 
 async def test_a_client_that_sends_too_large_a_value_gets_the_error():
-    async with door(**SMALL) as at:
+    async with front_end(**SMALL) as at:
         at.talk.send(("SET", "k", bytes(8 * MIB)))
         await at.talk.writer.drain()
         assert str(MIB) in await at.talk.read()
@@ -48,7 +48,7 @@ async def test_a_client_that_sends_too_large_a_value_gets_the_error():
     ("settings", "command"), [(SMALL, ("SET", "k", VALUE)), ({}, ("DEL", *"k" * (WORDS_MAX // 2)))]
 )
 async def test_a_multi_is_bounded(settings, command):
-    async with door(**settings) as at:
+    async with front_end(**settings) as at:
         replies = await at.talk.pipeline(("MULTI",), command, command, ("EXEC",), ("DBSIZE",))
         assert [str(reply).split()[0] for reply in replies] == [
             "OK",
@@ -60,14 +60,14 @@ async def test_a_multi_is_bounded(settings, command):
 
 
 async def test_connections_beyond_the_limit_are_told_so():
-    async with door(connections_max=1) as at:
+    async with front_end(connections_max=1) as at:
         assert await at.talk.ask("PING") == "PONG"
         async with at.another() as second:
             assert await second.read() == "ERR max number of clients reached"
 
 
 async def test_the_input_of_all_connections_is_bounded():
-    async with door(**SMALL) as at:
+    async with front_end(**SMALL) as at:
         at.server.totals.input_bytes += 4 * MIB
         async with at.another() as large:
             large.send(("SET", "k", VALUE))
@@ -78,7 +78,7 @@ async def test_the_input_of_all_connections_is_bounded():
 
 
 async def test_a_client_may_send_a_whole_pipeline_before_it_reads():
-    async with door() as at:
+    async with front_end() as at:
         at.talk.send(*[("ECHO", VALUE)] * 48)
         await at.talk.writer.drain()
         assert all([await at.talk.read() == VALUE for _ in range(48)])
@@ -86,7 +86,7 @@ async def test_a_client_may_send_a_whole_pipeline_before_it_reads():
 
 async def test_a_client_that_does_not_read_holds_bounded_memory_for_a_bounded_time(monkeypatch):
     monkeypatch.setattr(connection, "STALL_S_MAX", 0.3)
-    async with door(**SMALL) as at:
+    async with front_end(**SMALL) as at:
         await at.talk.ask("SET", "k", bytes(50_000))
         at.talk.writer.write(encoded("GET", "k") * 200_000)
         most = [0, 0]
@@ -105,7 +105,7 @@ async def test_a_client_that_does_not_read_holds_bounded_memory_for_a_bounded_ti
 
 async def test_half_a_large_command_has_a_deadline_and_an_idle_client_has_none(monkeypatch):
     monkeypatch.setattr(connection, "STALL_S_MAX", 0.05)
-    async with door() as at, at.another() as slow:
+    async with front_end() as at, at.another() as slow:
         slow.writer.write(encoded("SET", "k", VALUE)[:-9])
         assert await slow.read() == CLOSED
         assert await at.talk.ask("EXISTS", "k") == 0
@@ -113,14 +113,14 @@ async def test_half_a_large_command_has_a_deadline_and_an_idle_client_has_none(m
 
 @pytest.mark.parametrize("command", [("MGET", *["k"] * 20), ("HMGET", "h", *["f"] * 20)])
 async def test_a_small_command_cannot_ask_for_a_huge_answer(command):
-    async with door(**SMALL) as at:
+    async with front_end(**SMALL) as at:
         await at.talk.pipeline(("SET", "k", VALUE), ("HSET", "h", "f", VALUE))
         assert "ask for less" in await at.talk.ask(*command)
         assert await at.talk.ask("GET", "k") == VALUE
 
 
 async def test_without_room_for_its_answer_a_write_is_not_called_undone():
-    async with door(**SMALL) as at:
+    async with front_end(**SMALL) as at:
         await at.talk.ask("SET", "k", VALUE)
         assert at.api.large_answers.reserve(4 * MIB)
         assert (await at.talk.ask("GET", "k")).code == "TRYAGAIN"
@@ -129,7 +129,7 @@ async def test_without_room_for_its_answer_a_write_is_not_called_undone():
 
 async def test_a_stopping_node_finishes_what_has_begun_and_refuses_the_rest(monkeypatch):
     monkeypatch.setattr(clients, "GRACE_S", 0.01)
-    async with door() as at:
+    async with front_end() as at:
         held = HeldUpdates(at)
         at.talk.send(("INCR", "n"))
         await until(lambda: held.keys)

@@ -1,4 +1,4 @@
-"""Large collections at both doors of one node. Leaves and answers are made small."""
+"""Large collections at both front ends of one node. Leaves and answers are made small."""
 
 import json
 from base64 import b64decode
@@ -18,7 +18,7 @@ from dynamo.core.reports import key_copies
 from dynamo.errors import BadRequest
 from tests.unit.commands.running import run
 from tests.unit.http.talk import serving, talking
-from tests.unit.resp.talk import door
+from tests.unit.resp.talk import front_end
 
 NAMES = [f"m{at}" for at in range(100)]
 
@@ -32,7 +32,7 @@ def small(monkeypatch):
 
 
 async def test_a_scan_shows_each_lasting_member_once_while_others_come_and_go():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("SADD", "k", *NAMES)
         cursor, shown, pages = 0, [], 0
         while cursor != b"0":
@@ -43,7 +43,7 @@ async def test_a_scan_shows_each_lasting_member_once_while_others_come_and_go():
 
 
 async def test_all_members_are_refused_past_the_limit_and_come_in_slices_below_it():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("SADD", "k", *NAMES)
         for words in ("SMEMBERS", "k"), ("SUNION", "k"), ("SRANDMEMBER", "k", -81):
             assert (await at.talk.ask(*words)).code == "UNSUPPORTED"
@@ -53,7 +53,7 @@ async def test_all_members_are_refused_past_the_limit_and_come_in_slices_below_i
 
 
 async def test_a_small_set_is_compared_with_a_large_one():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.pipeline(("SADD", "online", *NAMES), ("SADD", "friends", "m1", "away"))
         assert await at.talk.ask("SINTER", "online", "friends") == [b"m1"]
         assert await at.talk.ask("SDIFF", "friends", "online") == [b"away"]
@@ -61,7 +61,7 @@ async def test_a_small_set_is_compared_with_a_large_one():
 
 
 async def test_each_read_of_a_pipeline_gets_its_own_answer():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("SADD", "k", *NAMES)
         reads = [("SISMEMBER", "k", "m1"), ("SISMEMBER", "k", "new"), ("SCARD", "k")]
         replies = await at.talk.pipeline(*reads, ("SADD", "k", "new"), *reads)
@@ -69,7 +69,7 @@ async def test_each_read_of_a_pipeline_gets_its_own_answer():
 
 
 async def test_more_updates_than_one_turn_takes_are_each_applied_once():
-    async with door() as at:
+    async with front_end() as at:
         for names in NAMES[:20], NAMES[20:23]:
             added = await at.talk.pipeline(*[("SADD", key, *names) for key in range(20)])
             assert added == [len(names)] * 20
@@ -77,7 +77,7 @@ async def test_more_updates_than_one_turn_takes_are_each_applied_once():
 
 async def test_the_console_gets_the_first_members_and_their_number(monkeypatch):
     monkeypatch.setattr(key_copies, "EXCERPT_BYTES_MAX", 1000)
-    async with door() as at, talking(at.node) as talk:
+    async with front_end() as at, talking(at.node) as talk:
         await at.talk.ask("ZADD", "k", *(word for pair in enumerate(NAMES) for word in pair))
         told = await talk.get(admin_path("copies", Key(*DATABASES[0], b"k")))
         [sibling] = json.loads(told.body)["siblings"]
@@ -86,7 +86,7 @@ async def test_the_console_gets_the_first_members_and_their_number(monkeypatch):
 
 
 async def test_draws_are_distinct_or_even_and_pops_take_each_member_once():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("SADD", "k", *NAMES[:20])
         drawn = await at.talk.pipeline(*[("SRANDMEMBER", "k", 10)] * 100)
         assert {len(set(some)) for some in drawn} == {10}
@@ -99,7 +99,7 @@ async def test_draws_are_distinct_or_even_and_pops_take_each_member_once():
 
 async def test_commands_that_are_split_by_member_keep_their_replies(monkeypatch):
     monkeypatch.setattr(bulk, "PLAIN_AT_ONCE_MAX", 10)
-    async with door() as at:
+    async with front_end() as at:
         pushes = ("RPUSH", "l", *NAMES[:30]), ("LPUSH", "l", *NAMES[:30]), ("LRANGE", "l", 28, 31)
         assert await at.talk.pipeline(*pushes) == [30, 60, [b"m1", b"m0", b"m0", b"m1"]]
         await at.talk.pipeline(("EXPIRE", "l", 99), ("SET", "new", 1), ("RENAME", "l", "new"))
@@ -115,14 +115,14 @@ async def test_a_long_trim_in_a_script_takes_effect_once():
         "redis.call('ZINCRBY', KEYS[1], 1000, 'm0')"
         " return redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, 45)"
     )
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("ZADD", "k", *(word for pair in enumerate(NAMES) for word in pair))
         assert await at.talk.ask("EVAL", script, 1, "k") == 45
         assert await at.talk.pipeline(("ZSCORE", "k", "m0"), ("ZCARD", "k")) == [b"1000", 55]
 
 
 async def test_a_sloppy_database_keeps_its_large_keys_and_says_why_they_cannot_grow():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.pipeline(("SADD", "k", *NAMES), ("SADD", "k", "a", "b"))
         await at.node.bucket_properties.change(DATABASES[0], {"sloppy_quorum": True})
         assert "sloppy_quorum" in await at.talk.ask("SADD", "k", "c")
@@ -130,13 +130,13 @@ async def test_a_sloppy_database_keeps_its_large_keys_and_says_why_they_cannot_g
 
 
 async def test_below_level_4_the_refusal_names_the_upgrade():
-    async with door() as at:
+    async with front_end() as at:
         at.node.view.level = 3
         assert "cluster upgrade" in await at.talk.ask("SADD", "k", *NAMES, "more")
 
 
 async def test_sets_and_maps_are_read_in_parts_over_http(tmp_path):
-    async with door() as at, serving(at.node) as server, talking(at.node) as talk:
+    async with front_end() as at, serving(at.node) as server, talking(at.node) as talk:
         at.url = f"http://127.0.0.1:{server.port}"
         for kind in "set", "map":
             properties = json.dumps({"datatype": kind, "sloppy_quorum": False})
@@ -173,7 +173,7 @@ async def test_sets_and_maps_are_read_in_parts_over_http(tmp_path):
 
 async def test_a_page_is_limited_by_the_size_of_its_own_members(monkeypatch):
     monkeypatch.setattr(order, "PAGE_BYTES", 5000)
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("HSET", "k", *(word for name in NAMES for word in (name, "")))
         _, first = await at.talk.ask("HSCAN", "k", 0, "COUNT", 10)
         await at.talk.ask("HSET", "k", *(word or "v" * 3000 for word in first))

@@ -9,7 +9,7 @@ from dynamo.core.users.permissions import OF_CLUSTER, Grant, Permission
 from dynamo.errors import Overloaded
 from dynamo.resp import connection
 from dynamo.resp.commands.table import COMMANDS
-from tests.unit.resp.talk import CLOSED, door
+from tests.unit.resp.talk import CLOSED, front_end
 
 GET, PUT, DELETE = Permission.GET, Permission.PUT, Permission.DELETE
 SECRET = b"4711081542"
@@ -35,7 +35,7 @@ def code(reply):
 
 
 async def test_before_a_login_only_the_login_is_answered():
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         for command in COMMANDS:
             if command.name not in ("auth", "quit", "reset"):
                 assert code(await at.talk.ask(*example(command))) == "NOAUTH", command.name
@@ -44,7 +44,7 @@ async def test_before_a_login_only_the_login_is_answered():
 
 @pytest.mark.parametrize("in_multi", [False, True])
 async def test_each_command_takes_exactly_the_grants_that_it_names(in_multi):
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         logins = {}
 
         async def refusal(command, permissions, bucket):
@@ -72,7 +72,7 @@ async def test_each_command_takes_exactly_the_grants_that_it_names(in_multi):
 async def test_without_get_no_command_shows_a_value_and_with_only_get_none_changes_one():
     with_keys = [command for command in COMMANDS if command.needs]
     tries = [(one.name, "1", *example(one)[2:]) for one in with_keys] + [("set", 1, 1, "get")]
-    async with door(logins="required") as at, at.another() as owner:
+    async with front_end(logins="required") as at, at.another() as owner:
         await owner.ask("AUTH", "local-admin", "of this start")
         blind = await user(at, "blind", [PUT, DELETE, Permission.LIST_KEYS], "")
         reader = await user(at, "reader", [GET, Permission.LIST_KEYS], "")
@@ -88,7 +88,7 @@ async def test_without_get_no_command_shows_a_value_and_with_only_get_none_chang
 
 
 async def test_a_revocation_holds_for_an_open_connection_and_a_queued_multi():
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         login = await user(at, "web", [GET, PUT])
         await at.talk.pipeline(("AUTH", *login), ("MULTI",), ("SET", "k", 1))
         await at.api.users.change("web", UserChange(revoke=[Grant(PUT, "redis", "0")]))
@@ -99,7 +99,7 @@ async def test_a_revocation_holds_for_an_open_connection_and_a_queued_multi():
 
 
 async def test_a_lone_password_is_that_of_default_and_a_wrong_one_changes_nothing():
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         _, password = await user(at, "default", [GET])
         assert code(await at.talk.ask("HELLO", 3, "AUTH", "default", "wrong")) == "WRONGPASS"
         assert await at.talk.ask("AUTH", password) == "OK"
@@ -110,7 +110,7 @@ async def test_a_lone_password_is_that_of_default_and_a_wrong_one_changes_nothin
 
 
 async def test_input_is_bounded_tightly_until_the_login_before_it_has_succeeded():
-    async with door(logins="required") as at, at.another() as stranger:
+    async with front_end(logins="required") as at, at.another() as stranger:
         large = ("SET", "k", bytes(200_000))
         hello = ("HELLO", 2, "AUTH", *await user(at, "web", [PUT]))
         assert (await at.talk.pipeline(hello, large))[1] == "OK"
@@ -122,7 +122,7 @@ async def test_input_is_bounded_tightly_until_the_login_before_it_has_succeeded(
 
 async def test_a_connection_that_never_logs_in_is_closed(monkeypatch):
     monkeypatch.setattr(connection, "STALL_S_MAX", 0.05)
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         while (reply := await at.talk.ask("PING")) != CLOSED:
             assert code(reply) == "NOAUTH"
 
@@ -131,18 +131,18 @@ async def test_a_password_from_another_machine_needs_tls(monkeypatch):
     monkeypatch.setattr(
         connection, "origin_of", lambda _: ConnectionOrigin("192.0.2.1", False, False)
     )
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         assert "TLS" in await at.talk.ask("AUTH", *await user(at, "web", [GET]))
         assert code(await at.talk.ask("GET", "k")) == "NOAUTH"
 
 
 async def test_a_trial_serves_what_it_would_refuse():
-    async with door(logins="trial") as at:
+    async with front_end(logins="trial") as at:
         assert await at.talk.pipeline(("AUTH", "wrong"), ("SET", "k", 1)) == ["OK", "OK"]
 
 
 async def test_a_user_above_its_rate_can_still_change_what_later_commands_mean():
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         login = await user(at, "web", [GET, PUT], "", requests_per_s=1)
         await at.talk.pipeline(("AUTH", *login), ("MGET", *range(100)))
         assert code(await at.talk.ask("GET", "k")) == "TRYAGAIN"
@@ -162,7 +162,7 @@ async def test_a_user_above_its_rate_can_still_change_what_later_commands_mean()
     ids=lambda many: many[0][0],
 )
 async def test_each_key_counts_for_the_rate_limit_and_a_command_is_refused_whole(many):
-    async with door(logins="required") as at, at.another() as owner:
+    async with front_end(logins="required") as at, at.another() as owner:
         await owner.ask("AUTH", "local-admin", "of this start")
         await at.talk.ask("AUTH", *await user(at, "web", [GET, PUT, DELETE], requests_per_s=3))
         assert not any(map(code, await at.talk.pipeline(*many)))
@@ -174,7 +174,7 @@ async def test_each_key_counts_for_the_rate_limit_and_a_command_is_refused_whole
 
 @pytest.mark.parametrize("around", [False, True])
 async def test_a_script_without_a_key_counts_for_the_rate_limit(around):
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         await at.talk.ask("AUTH", *await user(at, "web", [Permission.SCRIPT], requests_per_s=1))
         script = ("EVAL", "return 1", 0)
         commands = [("MULTI",), script, ("EXEC",)] if around else [script]
@@ -183,7 +183,7 @@ async def test_a_script_without_a_key_counts_for_the_rate_limit(around):
 
 
 async def test_the_search_for_an_unknown_script_counts_for_the_rate_limit():
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         await at.talk.ask("AUTH", *await user(at, "web", [Permission.SCRIPT], requests_per_s=1))
         replies = await at.talk.pipeline(*[("EVALSHA", "0" * 40, 0)] * 20)
         assert (code(replies[0]), code(replies[-1])) == ("NOSCRIPT", "TRYAGAIN")
@@ -193,7 +193,7 @@ async def test_a_login_that_is_refused_for_load_ends_the_connection(monkeypatch)
     async def overloaded(*_):
         raise Overloaded("too many passwords are being checked")
 
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         await at.talk.ask("AUTH", *await user(at, "first", [PUT]))
         monkeypatch.setattr(PasswordChecks, "verify", overloaded)
         refused, written = await at.talk.pipeline(("AUTH", "second", "secret"), ("SET", "k", 1))

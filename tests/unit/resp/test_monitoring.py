@@ -8,7 +8,7 @@ from dynamo.core.users.permissions import Permission
 from dynamo.node.reports import keyspace
 from dynamo.resp import activity
 from tests.unit.http.nodes import until
-from tests.unit.resp.talk import door, encoded
+from tests.unit.resp.talk import encoded, front_end
 from tests.unit.resp.test_logins import user
 
 OWNER = ("AUTH", "local-admin", "of this start")
@@ -39,7 +39,7 @@ async def slow(talk):
 
 
 async def test_info_counts_the_live_keys_of_each_database():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.pipeline(("MSET", "a", 1, "gone", 1, "k" * 600, 1), ("DEL", "gone"))
         await at.talk.pipeline(("SET", "b", 1, "EX", 10), ("SET", "c", 1, "EX", 30))
         await at.talk.pipeline(("SELECT", 10), ("HSET", "h", 1, 1, 2, 2), ("SELECT", 1))
@@ -59,12 +59,12 @@ async def test_info_counts_the_live_keys_of_each_database():
 @pytest.mark.parametrize("keys_max", [600, 150], ids=["some partitions", "a part of one"])
 async def test_info_estimates_a_large_database_and_still_counts_a_small_one(monkeypatch, keys_max):
     monkeypatch.setattr(keyspace, "KEYS_MAX", keys_max)
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("MSET", *(word for key in range(1600) for word in (key, 1)))
         await at.talk.ask("DEL", *sorted(map(str, range(1600)))[:400])
         await at.talk.pipeline(("SELECT", 1), ("MSET", "a", 1, "b", 1))
-        looked_at, place = [], at.node.stores.deleted.at
-        at.node.stores.deleted.at = lambda one: looked_at.append(one) or place(one)
+        looked_at, tombstone_at = [], at.node.stores.deleted.at
+        at.node.stores.deleted.at = lambda one: looked_at.append(one) or tombstone_at(one)
         found = await info(at.talk)
         assert found["db0"]["keys"] == pytest.approx(1200, rel=0.2)
         assert (found["db1"]["keys"], found["dynamo_keyspace_accuracy"]) == (2, "estimated")
@@ -72,7 +72,7 @@ async def test_info_estimates_a_large_database_and_still_counts_a_small_one(monk
 
 
 async def test_info_shows_the_size_of_a_database_only_with_a_grant():
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         await at.talk.pipeline(OWNER, ("SET", "a", 1), ("SELECT", 1), ("SET", "a", 1))
         for permission, shown in (
             (Permission.GET, []),
@@ -86,7 +86,7 @@ async def test_info_shows_the_size_of_a_database_only_with_a_grant():
 async def test_info_counts_hits_and_misses_as_redis_does():
     reads = [("GET", "a"), ("HGET", "a", 1), ("GETEX", "a", "EX", 9), ("GET", "no"), ("TTL", "no")]
     writes = [("SET", "a", 1), ("INCR", "n"), ("DEL", "no"), ("EXPIRE", "a", 9)]
-    async with door() as at:
+    async with front_end() as at:
         for words in (*writes, *reads):
             await at.talk.ask(*words)
         await at.talk.pipeline(*reads, ("MGET", "a", "a", "no"), ("GETDEL", "no"))
@@ -97,7 +97,7 @@ async def test_info_counts_hits_and_misses_as_redis_does():
 
 
 async def test_info_counts_calls_bytes_refused_connections_and_removed_keys():
-    async with door(connections_max=1) as at:
+    async with front_end(connections_max=1) as at:
         await at.talk.ask("GET", "a")
         await at.talk.pipeline(("GET", "a"), ("GET",))
         async with at.another() as refused:
@@ -115,7 +115,7 @@ async def test_info_counts_calls_bytes_refused_connections_and_removed_keys():
 
 
 async def test_the_eviction_policy_is_that_of_the_selected_database():
-    async with door() as at:
+    async with front_end() as at:
         assert not await at.api.buckets.change(Bucket(b"redis", b"1"), {"eviction": "volatile-ttl"})
         for number, policy in enumerate(("noeviction", "volatile-ttl")):
             await at.talk.ask("SELECT", number)
@@ -124,13 +124,13 @@ async def test_the_eviction_policy_is_that_of_the_selected_database():
 
 
 async def test_a_refusal_names_the_scope_on_which_the_grant_can_be_given():
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         await at.talk.ask("AUTH", *await user(at, "web"))
         assert (await at.talk.ask("SLOWLOG", "LEN")).endswith("'dynamo.observe' on any")
 
 
 async def test_client_list_describes_each_connection_while_it_is_open():
-    async with door() as at:
+    async with front_end() as at:
         async with at.another() as worker, at.another() as listener:
             await worker.pipeline(("SELECT", 3), ("CLIENT", "SETNAME", "w1"), ("MULTI",), ("PING",))
             await listener.ask("SUBSCRIBE", "+sdown")
@@ -150,7 +150,7 @@ async def test_client_list_describes_each_connection_while_it_is_open():
 
 
 async def test_client_list_shows_other_users_only_to_an_observer():
-    async with door(logins="required") as at, at.another() as other, at.another():
+    async with front_end(logins="required") as at, at.another() as other, at.another():
         await other.ask("AUTH", *await user(at, "prometheus", [Permission.OBSERVE]))
         await at.talk.ask("AUTH", *await user(at, "web", [Permission.GET]))
         assert [one["user"] for one in await clients(at.talk)] == ["web"]
@@ -160,7 +160,7 @@ async def test_client_list_shows_other_users_only_to_an_observer():
 
 @pytest.mark.usefixtures("_all_is_slow")
 async def test_no_value_and_no_password_is_shown_or_kept():
-    async with door(logins="trial") as at:
+    async with front_end(logins="trial") as at:
         await at.talk.pipeline(
             ("HELLO", 2, "AUTH", "default", "secret"),
             ("AUTH", "secret", "in the wrong place"),
@@ -185,7 +185,7 @@ async def test_no_value_and_no_password_is_shown_or_kept():
 
 @pytest.mark.usefixtures("_all_is_slow")
 async def test_the_slow_log_names_keys_only_to_those_who_may_list_them():
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         await at.talk.pipeline(OWNER, ("GET", "of0"), ("SELECT", 1), ("GET", "of1"))
         await at.talk.ask("AUTH", *await user(at, "op", [Permission.OBSERVE, Permission.LIST_KEYS]))
         gets = [line for line in await slow(at.talk) if line.startswith(b"GET")]
@@ -194,7 +194,7 @@ async def test_the_slow_log_names_keys_only_to_those_who_may_list_them():
 
 @pytest.mark.usefixtures("_all_is_slow")
 async def test_the_slow_log_is_bounded_and_can_be_reset():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.pipeline(*[("PING",)] * 200)
         await at.talk.ask("MGET", *(b"%d" % number * 5000 for number in range(9)))
         newest, *others = await at.talk.ask("SLOWLOG", "GET")
@@ -207,7 +207,7 @@ async def test_the_slow_log_is_bounded_and_can_be_reset():
 
 async def test_under_overload_only_some_slow_commands_are_kept(monkeypatch):
     monkeypatch.setattr(activity, "SLOW_S", 0)
-    async with door() as at:
+    async with front_end() as at:
         at.api.stopwatch_s = lambda: 0.0
         async with at.another() as talk:
             await talk.pipeline(*[("PING",)] * 1000)
@@ -215,12 +215,12 @@ async def test_under_overload_only_some_slow_commands_are_kept(monkeypatch):
 
 
 async def test_a_command_is_slow_by_the_time_that_its_client_has_waited():
-    async with door() as at:
+    async with front_end() as at:
         now_s, read = [0.0], at.api.objects.content_in
 
-        def slowly(job):
-            now_s[0] += 0.25 * (job.key.key == b"slow")
-            return read(job)
+        def slowly(request):
+            now_s[0] += 0.25 * (request.key.key == b"slow")
+            return read(request)
 
         at.api.stopwatch_s, at.api.objects.content_in = lambda: now_s[0], slowly
         async with at.another() as talk:
@@ -234,6 +234,6 @@ async def test_a_command_is_slow_by_the_time_that_its_client_has_waited():
 
 
 async def test_setting_the_eviction_policy_names_the_command_for_it():
-    async with door() as at:
+    async with front_end() as at:
         reply = await at.talk.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
         assert "dynamo bucket update --type redis N" in reply

@@ -2,13 +2,13 @@
 
 from dynamo.core.datatypes import updates
 from dynamo.resp import output
-from tests.unit.resp.talk import door
+from tests.unit.resp.talk import front_end
 
 MIB = 2**20
 
 
 async def test_a_key_counts_as_often_as_a_reply_has_it():
-    async with door(object_bytes_max=MIB, queued_bytes_max=MIB) as at:
+    async with front_end(object_bytes_max=MIB, queued_bytes_max=MIB) as at:
         await at.talk.ask("SADD", "k", *(b"%0200d" % number for number in range(1000)))
         *_, few = await at.talk.pipeline(("MULTI",), *[("SMEMBERS", "k")] * 2, ("EXEC",))
         *_, many = await at.talk.pipeline(("MULTI",), *[("SMEMBERS", "k")] * 100, ("EXEC",))
@@ -21,7 +21,7 @@ async def test_a_key_counts_as_often_as_a_reply_has_it():
 async def test_a_small_reply_of_too_much_work_is_refused_and_says_if_it_wrote(monkeypatch):
     monkeypatch.setattr(output, "REPLY_STEPS_MAX", 10_000)
     scans = [("SSCAN", "k", 0, "MATCH", "none")] * 100
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("SADD", "k", *range(1000))
         *_, read = await at.talk.pipeline(("MULTI",), *scans, ("EXEC",))
         *_, written = await at.talk.pipeline(("MULTI",), ("INCR", "n"), *scans, ("EXEC",))
@@ -31,7 +31,7 @@ async def test_a_small_reply_of_too_much_work_is_refused_and_says_if_it_wrote(mo
 
 
 async def test_only_a_costly_pattern_is_refused_for_a_large_member():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("SADD", "k", b"a" * MIB)
         for cheap in ("a?" * 500 + "*b", "*" + "a?" * 500 + "b", "*" + "a" * 1000 + "b*"):
             assert await at.talk.ask("SSCAN", "k", 0, "MATCH", cheap) == [b"0", []]
@@ -42,7 +42,7 @@ async def test_only_a_costly_pattern_is_refused_for_a_large_member():
 
 async def test_pipelined_reads_of_a_key_hold_it_once_and_see_the_writes_between_them():
     looks = [("SISMEMBER", "k", "new")] * 30
-    async with door(object_bytes_max=MIB, queued_bytes_max=MIB) as at:
+    async with front_end(object_bytes_max=MIB, queued_bytes_max=MIB) as at:
         await at.talk.ask("SADD", "k", *range(1000))
         replies = await at.talk.pipeline(*looks, ("SADD", "k", "new"), *looks)
         assert replies == [0] * 30 + [1] * 31
@@ -50,7 +50,7 @@ async def test_pipelined_reads_of_a_key_hold_it_once_and_see_the_writes_between_
 
 async def test_many_appends_to_a_long_string_are_refused_without_effect(monkeypatch):
     monkeypatch.setattr(updates, "APPENDED_BYTES_MAX", 100 * MIB)
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("SET", "k", bytes(MIB))
         *_, done = await at.talk.pipeline(("MULTI",), *[("APPEND", "k", "a")] * 200, ("EXEC",))
         assert done.startswith("UNSUPPORTED too many appends")

@@ -11,7 +11,7 @@ from dynamo.errors import BadRequest, LevelTooLow
 from dynamo.node.extensions.pubsub import broker, table
 from dynamo.resp import mailbox, output
 from tests.unit.http.nodes import until
-from tests.unit.resp.talk import CLOSED, HeldUpdates, door
+from tests.unit.resp.talk import CLOSED, HeldUpdates, front_end
 
 PUBLISH, SUBSCRIBE = Permission.PUBLISH, Permission.SUBSCRIBE
 ANNOUNCE = "redis.call('set', KEYS[1], 1) return redis.call('publish', 'c', 'm')"
@@ -39,7 +39,7 @@ def stop_reading(talk):
     ],
 )
 async def test_a_message_waits_for_the_write_that_it_announces(commands):
-    async with door() as at, at.another() as listener:
+    async with front_end() as at, at.another() as listener:
         await listener.ask("SUBSCRIBE", "c")
         held = HeldUpdates(at)
         at.talk.send(*commands)
@@ -64,14 +64,14 @@ async def test_a_message_waits_for_the_write_that_it_announces(commands):
     ],
 )
 async def test_what_is_refused_publishes_nothing(commands):
-    async with door() as at, at.another() as listener:
+    async with front_end() as at, at.another() as listener:
         await listener.ask("PSUBSCRIBE", "?*")
         assert (await at.talk.pipeline(*commands))[-1].code in ("ERR", "UNSUPPORTED", "EXECABORT")
         assert await listener.ask("PING") == PONG
 
 
 async def test_an_exec_whose_watched_key_has_changed_publishes_nothing():
-    async with door() as at, at.another() as listener:
+    async with front_end() as at, at.another() as listener:
         await listener.ask("SUBSCRIBE", "c")
         await at.talk.pipeline(("WATCH", "k"), ("SET", "k", 1), ("MULTI",), ("PUBLISH", "c", "m"))
         assert await at.talk.ask("EXEC") is None
@@ -80,13 +80,13 @@ async def test_an_exec_whose_watched_key_has_changed_publishes_nothing():
 
 async def test_an_exec_whose_reply_fails_does_not_deny_its_messages(monkeypatch):
     monkeypatch.setattr(output, "REPLY_STEPS_MAX", 100)
-    async with door() as at:
+    async with front_end() as at:
         replies = await at.talk.pipeline(("MULTI",), ("PUBLISH", "c", "m"), ("COMMAND",), ("EXEC",))
         assert replies[-1].startswith("ERR outcome unknown")
 
 
 async def test_below_level_4_only_the_clients_of_a_sentinel_subscribe():
-    async with door() as at:
+    async with front_end() as at:
         at.node.view.level = 3
         for words in (
             ("PUBLISH", "c", "m"),
@@ -101,7 +101,7 @@ async def test_below_level_4_only_the_clients_of_a_sentinel_subscribe():
 
 
 async def test_grants_cover_a_channel_or_a_prefix():
-    async with door(logins="required") as at, at.another() as other:
+    async with front_end(logins="required") as at, at.another() as other:
         await log_in(at, other, "all", Grant(SUBSCRIBE, "redis"))
         await other.pipeline(("SUBSCRIBE", "secret"), ("SUBSCRIBE", "news"))
         grants = [Grant(one, "redis", "chat:*") for one in (PUBLISH, SUBSCRIBE)]
@@ -124,7 +124,7 @@ async def test_grants_cover_a_channel_or_a_prefix():
 
 
 async def test_grants_that_miss_their_channels_are_refused_or_warned_of():
-    async with door() as at:
+    async with front_end() as at:
         for scope in (("default",), ("redis", "a*b")):
             with pytest.raises(BadRequest):
                 await at.api.users.create("web", UserChange(grant=[Grant(PUBLISH, *scope)]))
@@ -133,7 +133,7 @@ async def test_grants_that_miss_their_channels_are_refused_or_warned_of():
 
 
 async def test_the_pattern_of_a_sentinels_client_brings_no_messages_without_a_grant():
-    async with door(logins="required") as at, at.another() as listener:
+    async with front_end(logins="required") as at, at.another() as listener:
         await log_in(at, listener, "lettuce")
         await log_in(at, at.talk, "web", Grant(PUBLISH))
         assert await listener.ask("PSUBSCRIBE", "*") == [b"psubscribe", b"*", 1]
@@ -142,7 +142,7 @@ async def test_the_pattern_of_a_sentinels_client_brings_no_messages_without_a_gr
 
 
 async def test_a_revocation_closes_subscribers_and_holds_for_an_open_multi():
-    async with door(logins="required") as at, at.another() as listener:
+    async with front_end(logins="required") as at, at.another() as listener:
         await log_in(at, listener, "ear", Grant(SUBSCRIBE), Grant(PUBLISH))
         await log_in(at, at.talk, "web", Grant(PUBLISH))
         await listener.ask("SUBSCRIBE", "c")
@@ -159,7 +159,7 @@ async def test_a_revocation_closes_subscribers_and_holds_for_an_open_multi():
     "commands", [[("PUBLISH", "c", "m")] * 3, [("EVAL", RELAY, 0, "c", 100)]], ids=len
 )
 async def test_each_message_counts_towards_the_rate_limit(commands):
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         await log_in(at, at.talk, "web", Grant(PUBLISH), Grant(Permission.SCRIPT), requests_per_s=2)
         await at.talk.pipeline(*commands)
         refused = await at.talk.pipeline(("PUBLISH", "c", "m"), ("SUBSCRIBE", "+sdown"))
@@ -175,7 +175,7 @@ async def test_subscriptions_have_limits_and_end_with_their_connection(
     monkeypatch, command, limit, value
 ):
     monkeypatch.setattr(table, limit, value)
-    async with door() as at:
+    async with front_end() as at:
         async with at.another() as first:
             await first.ask(command, "a*")
             assert (await at.talk.ask(command, "b*", "c*")).code == "UNSUPPORTED"
@@ -186,14 +186,14 @@ async def test_subscriptions_have_limits_and_end_with_their_connection(
 
 async def test_a_publisher_is_refused_while_too_much_is_on_its_way(monkeypatch):
     monkeypatch.setattr(broker, "UNCONFIRMED_BYTES_MAX", 0)
-    async with door() as at:
+    async with front_end() as at:
         assert (await at.talk.ask("PUBLISH", "c", "m")).code == "TRYAGAIN"
 
 
 @pytest.mark.parametrize("limit", ["BYTES_MAX", "ALL_BYTES_MAX"])
 async def test_a_slow_subscriber_is_closed_and_delays_nobody(monkeypatch, limit):
     monkeypatch.setattr(mailbox, limit, 3 * MIB)
-    async with door() as at, at.another() as slow, at.another() as quick:
+    async with front_end() as at, at.another() as slow, at.another() as quick:
         for talk in (slow, quick):
             await talk.ask("SUBSCRIBE", "c")
         stop_reading(slow)
@@ -205,7 +205,7 @@ async def test_a_slow_subscriber_is_closed_and_delays_nobody(monkeypatch, limit)
 
 
 async def test_a_subscriber_that_is_behind_gets_whole_messages_before_its_replies():
-    async with door() as at, at.another() as slow:
+    async with front_end() as at, at.another() as slow:
         await slow.ask("SUBSCRIBE", "c")
         stop_reading(slow)
         messages = [bytes([number]) * size for number in range(7) for size in (MIB, 1)]

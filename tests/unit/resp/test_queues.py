@@ -10,8 +10,8 @@ from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant
 from dynamo.node.extensions.waiting import waiters
 from tests.simulation.support.world import until
-from tests.unit.http.nodes import HeldJobs
-from tests.unit.resp.talk import CLOSED, door
+from tests.unit.http.nodes import HeldKeyRequests
+from tests.unit.resp.talk import CLOSED, front_end
 from tests.unit.resp.test_logins import GET, PUT, user
 
 pytestmark = pytest.mark.slow
@@ -28,7 +28,7 @@ async def blocked(at, count):
 
 @pytest.mark.parametrize("behind", [0, 2**19], ids=["alone", "before a long pipeline"])
 async def test_a_client_that_has_gone_takes_nothing(behind):
-    async with door() as at, at.another() as worker:
+    async with front_end() as at, at.another() as worker:
         worker.send(("BLPOP", "q", 0), *[("SET", "later", "v" * 1024)] * (behind // 1024))
         await blocked(at, 1)
         worker.writer.close()
@@ -38,7 +38,7 @@ async def test_a_client_that_has_gone_takes_nothing(behind):
 
 
 async def test_replies_before_a_blocking_pop_come_at_once_and_commands_after_it_wait():
-    async with door() as at, at.another() as worker:
+    async with front_end() as at, at.another() as worker:
         worker.send(("PING",), ("BRPOP", "a", "b", 0), ("LLEN", "b"))
         assert await worker.read() == "PONG"
         await blocked(at, 1)
@@ -49,7 +49,7 @@ async def test_replies_before_a_blocking_pop_come_at_once_and_commands_after_it_
 
 
 async def test_a_wait_is_no_request_in_flight_and_no_slow_command():
-    async with door() as at:
+    async with front_end() as at:
         at.talk.send(("BLPOP", "q", 0.5))
         await blocked(at, 1)
         assert at.api.admission.in_flight == 0
@@ -57,7 +57,7 @@ async def test_a_wait_is_no_request_in_flight_and_no_slow_command():
 
 
 async def test_a_node_that_stops_sends_its_waiters_away():
-    async with door() as at:
+    async with front_end() as at:
         at.talk.send(("BLPOP", "q", 0))
         await blocked(at, 1)
         await asyncio.wait_for(at.clients.drain(), 5)
@@ -65,7 +65,7 @@ async def test_a_node_that_stops_sends_its_waiters_away():
 
 
 async def test_a_waiter_whose_grant_is_revoked_takes_nothing():
-    async with door(logins="required") as at, at.another() as worker:
+    async with front_end(logins="required") as at, at.another() as worker:
         await at.talk.ask("AUTH", *await user(at, "shop", [GET, PUT]))
         await worker.ask("AUTH", *await user(at, "worker", [GET, PUT]))
         worker.send(("BLPOP", "q", 0))
@@ -78,7 +78,7 @@ async def test_a_waiter_whose_grant_is_revoked_takes_nothing():
 @pytest.mark.parametrize("pop", [("LPOP", "q", 1), ("BLPOP", "q", 0.1)])
 async def test_a_node_that_is_short_of_memory_for_answers_loses_no_element(pop):
     job = b"v" * 2**17
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("RPUSH", "q", job, job)
         at.api.answer_memory().add(at.api.memory_bytes_max)
         assert (await at.talk.ask(*pop))[-1] == job
@@ -89,7 +89,7 @@ async def test_a_node_that_is_short_of_memory_for_answers_loses_no_element(pop):
 
 async def test_waits_have_limits(monkeypatch):
     monkeypatch.setattr(waiters, "TICKETS_BYTES_MAX", 8000)
-    async with door() as at:
+    async with front_end() as at:
         assert (await at.talk.ask("BLPOP", *range(1025), 0)).code == "UNSUPPORTED"
         assert (await at.talk.ask("BLPOP", *range(20), 0)).code == "TRYAGAIN"
         assert await at.talk.pipeline(*[("BLPOP", *range(5), 0.01)] * 3) == [None] * 3
@@ -107,8 +107,8 @@ async def test_waits_have_limits(monkeypatch):
     ids=["pipeline", "two lists", "script", "multi", "scripts in a multi"],
 )
 async def test_a_push_waits_for_earlier_commands_and_other_writes_do_not(commands):
-    async with door() as at, at.another() as worker:
-        held = HeldJobs(at.node, lambda job: job.key.key == b"data")
+    async with front_end() as at, at.another() as worker:
+        held = HeldKeyRequests(at.node, lambda job: job.key.key == b"data")
         at.talk.send(*commands, ("ZADD", "other", 1, "m"))
         assert await worker.ask("BZPOPMIN", "other", 0) == [b"other", b"m", b"1"]
         assert await worker.ask("LLEN", "q") == 0
@@ -117,7 +117,7 @@ async def test_a_push_waits_for_earlier_commands_and_other_writes_do_not(command
 
 
 async def test_nothing_is_announced_after_a_write_that_failed():
-    async with door() as at:
+    async with front_end() as at:
         too_many = ("SADD", "data", *range(10_001))
         _, *replies = await at.talk.pipeline(too_many, ("RPUSH", "q", 7), ("PUBLISH", "news", 7))
         assert [reply.code for reply in replies] == ["TRYAGAIN"] * 2
@@ -127,7 +127,7 @@ async def test_nothing_is_announced_after_a_write_that_failed():
 
 async def test_after_a_failed_write_a_script_runs_unless_it_announces(monkeypatch):
     telling = f"redis.call('publish', 'news', 7) {COUNT}"
-    async with door() as at, at.another() as listener:
+    async with front_end() as at, at.another() as listener:
         await listener.ask("SUBSCRIBE", "news")
         monkeypatch.setattr(updates, "MEMBERS_MAX", 2)
         *_, told, pushed, counted, keyless, _, _, _, (_, in_multi) = await at.talk.pipeline(
@@ -145,7 +145,7 @@ async def test_after_a_failed_write_a_script_runs_unless_it_announces(monkeypatc
 
 @pytest.mark.parametrize("length", [1, 3000])
 async def test_an_update_that_had_to_wait_for_its_script_takes_effect_once(length):
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("RPUSH", "q", *range(length))
         multi = [("MULTI",), ("LPOP", "q"), ("EVAL", PUSH, 1, "q"), ("EVAL", PUSH, 1, "r")]
         replies = await at.talk.pipeline(DATA, *multi, ("EXEC",), ("LLEN", "q"))
@@ -153,7 +153,7 @@ async def test_an_update_that_had_to_wait_for_its_script_takes_effect_once(lengt
 
 
 async def test_nothing_takes_from_one_key_for_another():
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("RPUSH", "a", 1)
         assert (await at.talk.ask("BLMOVE", "a", "b", "LEFT", "LEFT", 0)).code == "UNSUPPORTED"
         *_, (refusal,) = await at.talk.pipeline(("MULTI",), ("BLPOP", "a", "b", 0), ("EXEC",))
@@ -162,7 +162,7 @@ async def test_nothing_takes_from_one_key_for_another():
 
 @pytest.mark.parametrize("length", [3, 3000])
 async def test_in_a_loosened_database_a_list_is_read_and_deleted_but_not_changed(length):
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("RPUSH", "q", *range(length))
         await at.node.bucket_properties.change(DATABASES[0], {"sloppy_quorum": True})
         changes = [("LPUSH", "new", 1), ("RPOP", "q"), ("BLPOP", "new", 0), ("LTRIM", "q", 0, 0)]
@@ -173,7 +173,7 @@ async def test_in_a_loosened_database_a_list_is_read_and_deleted_but_not_changed
 
 
 async def test_a_long_list_is_searched_and_trimmed():
-    async with door() as at:
+    async with front_end() as at:
         for start in range(0, 30_000, 10_000):
             await at.talk.ask("RPUSH", "q", *range(start, start + 10_000))
         expected = {

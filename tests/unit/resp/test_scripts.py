@@ -9,7 +9,7 @@ from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from dynamo.errors import LevelTooLow
-from tests.unit.resp.talk import door
+from tests.unit.resp.talk import front_end
 
 COUNT = "return redis.call('incrby', KEYS[1], ARGV[1])"
 ENDLESS = "while true do end"
@@ -26,7 +26,7 @@ def restart(at):
 
 async def test_a_loaded_script_is_found_in_the_cluster_until_it_is_flushed():
     run = ("EVALSHA", sha(COUNT).upper(), 1, "k", 2)
-    async with door() as at:
+    async with front_end() as at:
         assert (await at.talk.ask(*run)).code == "NOSCRIPT"
         assert await at.talk.ask("SCRIPT", "LOAD", COUNT) == sha(COUNT).encode()
         restart(at)
@@ -43,7 +43,7 @@ async def test_the_oldest_scripts_are_dropped_from_the_cluster_and_the_cache(mon
     monkeypatch.setattr(scripts, "HASHES", 1)
     monkeypatch.setattr(scripts, "CACHE_BYTES_MAX", scripts.HASH_BYTES_MAX)
     sources = [f"return {number}".ljust(30_000) for number in range(6)]
-    async with door() as at:
+    async with front_end() as at:
         for source in sources:
             await at.talk.ask("SCRIPT", "LOAD", source)
         assert await at.talk.ask("SCRIPT", "EXISTS", *map(sha, sources)) == [0, 0, 1, 1, 1, 1]
@@ -66,14 +66,14 @@ async def test_the_oldest_scripts_are_dropped_from_the_cluster_and_the_cache(mon
 async def test_a_script_that_fails_has_no_effect_but_the_rest_of_its_multi_has(rest, code):
     source = f"redis.call('incr', KEYS[1]) redis.call('expire', KEYS[1], 99) {rest}"
     commands = [("SET", "k", 1), ("EVAL", source, 1, "k"), ("INCR", "k")]
-    async with door() as at:
+    async with front_end() as at:
         *_, (_, failed, number) = await at.talk.pipeline(("MULTI",), *commands, ("EXEC",))
         assert (failed.code, number) == (code, 2)
         assert await at.talk.pipeline(("TTL", "k"), ("EXISTS", "other")) == [-1, 0]
 
 
 async def test_a_script_has_one_key_or_none():
-    async with door() as at:
+    async with front_end() as at:
         assert await at.talk.ask("EVAL", COUNT, 2, "k", "k", 1) == 1
         assert await at.talk.ask("EVAL", "return #redis.call('time')", 0) == 2
         refused = await at.talk.pipeline(
@@ -89,7 +89,7 @@ async def test_a_script_has_one_key_or_none():
 
 
 async def test_a_script_may_do_only_what_its_user_may():
-    async with door(logins="required") as at:
+    async with front_end(logins="required") as at:
         grants = [Grant(one, "redis", "0") for one in (Permission.SCRIPT, Permission.PUT)]
         grants.append(Grant(Permission.GET, "redis", "1"))
         made = await at.api.users.create("web", UserChange(grant=grants))
@@ -107,7 +107,7 @@ async def test_a_script_may_do_only_what_its_user_may():
 
 
 async def test_at_level_2_scripts_and_their_grant_are_refused():
-    async with door() as at:
+    async with front_end() as at:
         at.node.view.level = 2
         for words in (("EVAL", COUNT, 0), ("EVALSHA", sha(COUNT), 0), ("SCRIPT", "LOAD", COUNT)):
             assert "UNSUPPORTED a script needs level 3" in await at.talk.ask(*words)
@@ -116,7 +116,7 @@ async def test_at_level_2_scripts_and_their_grant_are_refused():
 
 
 async def test_many_long_scripts_at_once_do_not_hold_the_node():
-    async with door() as at:
+    async with front_end() as at:
         replies = await at.talk.pipeline(*[("EVAL", ENDLESS, 1, key) for key in range(40)])
         assert {reply.code for reply in replies} == {"UNSUPPORTED", "TRYAGAIN"}
         assert sum(reply.code == "UNSUPPORTED" for reply in replies) < 10
@@ -125,7 +125,7 @@ async def test_many_long_scripts_at_once_do_not_hold_the_node():
 
 async def test_a_multi_cannot_multiply_a_long_script():
     source = COUNT.ljust(30_000)
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("SCRIPT", "LOAD", source)
         runs = [("EVALSHA", sha(source), 1, "k", 1)] * 40
         assert (await at.talk.pipeline(("MULTI",), *runs, ("EXEC",)))[-1].code == "UNSUPPORTED"
@@ -135,7 +135,7 @@ async def test_a_multi_cannot_multiply_a_long_script():
 async def test_scripts_of_few_instructions_and_some_milliseconds_add_up():
     """Each is too short for the clock of a script, and its work is done in C."""
     script = ("EVAL", "local s = ('x'):rep(1e5) for i = 1, 6 do s:upper() end", 1, "k")
-    async with door() as at:
+    async with front_end() as at:
         *_, replies = await at.talk.pipeline(("MULTI",), *[script] * 1000, ("EXEC",))
         assert replies[0] is None
         assert "takes too long" in replies[-1]
@@ -145,6 +145,6 @@ async def test_scripts_of_few_instructions_and_some_milliseconds_add_up():
 async def test_a_command_on_a_large_key_costs_a_script_only_the_time_that_it_takes(monkeypatch):
     monkeypatch.setattr(updates, "RANKED_MAX", 8000)
     source = "redis.call('zrange', KEYS[1], 0, 0) " * 3 + "return redis.call('zpopmin', KEYS[1])"
-    async with door() as at:
+    async with front_end() as at:
         await at.talk.ask("ZADD", "k", *[word for n in range(9000) for word in (n, f"m{n}")])
         assert await at.talk.ask("EVAL", source, 1, "k") == [b"m0", b"0"]

@@ -10,7 +10,7 @@ from dynamo.api.readiness import FrontEnd
 from dynamo.core.ids import Address, Bucket
 from dynamo.resp import connection, failover
 from tests.unit.http.nodes import add_members
-from tests.unit.resp.talk import CLOSED, door
+from tests.unit.resp.talk import CLOSED, front_end
 
 ADDRESS = ("SENTINEL", "get-master-addr-by-name", "alone")
 SWITCH = b"+switch-master"
@@ -24,7 +24,7 @@ def _quick(monkeypatch):
 
 def sentinel(**settings):
     advertised = {"redis_advertise_host": "a.example", "redis_advertise_port": 1}
-    return door(redis_port=free_ports(1)[0], **advertised, **settings)
+    return front_end(redis_port=free_ports(1)[0], **advertised, **settings)
 
 
 def fields(reply):
@@ -121,7 +121,7 @@ async def test_a_switch_is_published_and_repeated_until_no_node_is_left():
 
 
 async def test_the_channels_of_a_sentinel_can_be_subscribed_but_no_notifications():
-    async with door() as at:
+    async with front_end() as at:
         assert (await at.talk.ask("SUBSCRIBE", "+sdown", "__keyspace@0__:k")).code == "UNSUPPORTED"
         assert (await at.talk.ask("PSUBSCRIBE", "__keyevent@0__:*")).code == "UNSUPPORTED"
         assert await at.talk.ask("SUBSCRIBE", "+sdown", "-sdown") == [b"subscribe", b"+sdown", 1]

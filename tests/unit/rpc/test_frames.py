@@ -54,8 +54,8 @@ def replies() -> st.SearchStrategy[Reply]:
     )
 
 
-def cut(stream: bytes, places: list[int]) -> list[bytes]:
-    edges = sorted({0, len(stream), *(place % (len(stream) + 1) for place in places)})
+def cut(stream: bytes, offsets: list[int]) -> list[bytes]:
+    edges = sorted({0, len(stream), *(offset % (len(stream) + 1) for offset in offsets)})
     return [stream[a:b] for a, b in itertools.pairwise(edges)]
 
 

@@ -16,7 +16,7 @@ from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 QUEUED_BYTES_MAX = 64 * 2**20
 
 NO_LOG = LogLimits(bytes_max=2**60)
-"""No disk has room for this log, so each group is a transaction of LMDB."""
+"""No disk has space for this log, so each group is a transaction of LMDB."""
 
 SHORT_LOG = LogLimits(bytes_max=2**14)
 """A checkpoint after every third frame."""

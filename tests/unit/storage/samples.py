@@ -56,20 +56,20 @@ def texts(encoded):
 
 
 def objects_read_on_loop(engine):
-    """A list that gets the place of each object that the event loop would wait for from now on.
+    """A list of the storage keys of the objects that the event loop would wait for from now on.
 
     Those are the large ones, and those that no prefetch has brought.
     """
-    places, cached = [], set()
+    storage_keys, cached = [], set()
     get, scan, prefetch = engine.get, engine.scan, engine.prefetch
 
-    def note(table, place, record):
-        if table is Table.OBJECTS and (place not in cached or len(record) >= LARGE_BYTES_MIN):
-            places.append(place)
+    def note(table, storage_key, record):
+        if table is Table.OBJECTS and (storage_key not in cached or len(record) >= LARGE_BYTES_MIN):
+            storage_keys.append(storage_key)
 
-    def noted_get(table, place):
-        record = get(table, place)
-        note(table, place, record or b"")
+    def noted_get(table, storage_key):
+        record = get(table, storage_key)
+        note(table, storage_key, record or b"")
         return record
 
     def noted_scan(table, *bounds):
@@ -82,7 +82,7 @@ def objects_read_on_loop(engine):
         prefetch(table, keys, bytes_max, lambda: (cached.update(keys), on_done()))
 
     engine.get, engine.scan, engine.prefetch = noted_get, noted_scan, noted_prefetch
-    return places
+    return storage_keys
 
 
 class Told:
@@ -123,12 +123,12 @@ class Opened:
         assert await told.error() is None
 
     def corrupt(self, key):
-        place = (7).to_bytes(2, "big") + key
-        record = self.disk.get(Table.OBJECTS, place)
+        storage_key = (7).to_bytes(2, "big") + key
+        record = self.disk.get(Table.OBJECTS, storage_key)
         assert record is not None
-        self.disk.apply(PutRow(Table.OBJECTS, place, record[:-1] + b"?"))
+        self.disk.apply(PutRow(Table.OBJECTS, storage_key, record[:-1] + b"?"))
 
 
 def write_one(store, key, update, on_done):
-    """A page of one write; returns its encoded state."""
+    """A batch of one write; returns its encoded state."""
     return store.write_batch([(key, update)], on_done)[0]

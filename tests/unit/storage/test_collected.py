@@ -21,7 +21,7 @@ def test_only_the_same_tombstone_of_the_same_key_is_known_and_only_for_a_while()
     assert not collected.has(b"other", DELETED, 100)
 
 
-def test_the_oldest_tombstone_makes_room():
+def test_the_oldest_tombstone_is_evicted():
     collected = RecentlyCollected()
     keys = [b"%d" % number for number in range(KEPT_MAX + 1)]
     collected.add([state_digest(key, DELETED) for key in keys], 0)

@@ -250,7 +250,7 @@ async def test_after_a_failed_flush_nothing_is_stored_until_it_is_opened_again(
     await reopened.close()
 
 
-# -- figures -------------------------------------------------------------------------------------
+# -- metrics -------------------------------------------------------------------------------------
 
 
 async def test_commits_are_counted_by_group_by_batch_and_by_byte(medium):

@@ -53,12 +53,12 @@ async def test_the_clock_of_a_large_object_is_told_without_reading_it(opened):
 
 
 async def test_a_head_that_is_damaged_or_out_of_date_is_not_believed(opened):
-    place, old = opened.head()
+    storage_key, old = opened.head()
     await opened.merge(KEY, state(B, b"x"))
     clock = clock_of(opened.store.get(KEY))
-    opened.disk.corrupt(Table.META, place, random.Random(1))
+    opened.disk.corrupt(Table.META, storage_key, random.Random(1))
     assert opened.store.clock(KEY) == clock
-    opened.disk.apply(PutRow(Table.META, place, old))
+    opened.disk.apply(PutRow(Table.META, storage_key, old))
     assert opened.store.clock(KEY) == clock != clock_of(LARGE)
 
 
@@ -86,8 +86,8 @@ async def test_a_fetched_state_is_used_for_one_turn_of_the_loop(opened):
 
 async def test_a_state_that_was_replaced_while_it_was_fetched_is_not_used(opened):
     later, seen = [], []
-    opened.engine.read = lambda table, place, convert, on_done: later.append(
-        (on_done, convert(opened.disk.get(table, place)))
+    opened.engine.read = lambda table, storage_key, convert, on_done: later.append(
+        (on_done, convert(opened.disk.get(table, storage_key)))
     )
     opened.store.fetcher.fetch([KEY], math.inf, lambda _: seen.append(opened.store.get(KEY)))
     await opened.merge(KEY, state(B, b"x"))

@@ -139,7 +139,7 @@ async def test_a_copy_of_a_disk_can_be_restored_and_a_disk_wiped():
     assert disk.get(OBJECTS, b"1") is None
 
 
-async def test_a_full_disk_refuses_every_batch_until_there_is_room_again():
+async def test_a_full_disk_refuses_every_batch_until_there_is_free_space_again():
     disk = Disk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)

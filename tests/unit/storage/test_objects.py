@@ -336,10 +336,10 @@ async def test_a_value_that_a_dump_brings_back_after_its_collection_makes_no_dot
     ]
 
 
-# -- pages ---------------------------------------------------------------------------------------
+# -- batches -------------------------------------------------------------------------------------
 
 
-async def test_a_page_is_one_commit_in_which_a_key_may_come_twice():
+async def test_a_batch_is_one_commit_in_which_a_key_may_come_twice():
     opened, told, other = Opened(), Told(), key(b"other")
     states = [(K, state(A, b"1")), (other, state(A, b"2")), (K, state(B, b"3"))]
     opened.store.merge_batch(states, told)
@@ -349,7 +349,7 @@ async def test_a_page_is_one_commit_in_which_a_key_may_come_twice():
     assert opened.engine.commit_counts.batches == 1
 
 
-async def test_a_page_fails_with_the_pending_commit_of_a_key_that_it_does_not_change():
+async def test_a_batch_fails_with_the_pending_commit_of_a_key_that_it_does_not_change():
     opened, told = Opened(), Told()
     opened.engine.fail_next_commit(Fault.FULL)
     opened.store.merge(K, state(A, b"1"), Told())
@@ -357,7 +357,7 @@ async def test_a_page_fails_with_the_pending_commit_of_a_key_that_it_does_not_ch
     assert isinstance(await told.error(), CommitFailed)
 
 
-async def test_a_page_holds_only_a_few_large_states_at_a_time():
+async def test_a_batch_holds_only_a_few_large_states_at_a_time():
     opened, names = Opened(queued_bytes_max=2**25), [key(b"%d" % at) for at in range(4)]
     for name in names:
         await opened.write(name, blind(bytes(3 * 2**20)))
@@ -365,8 +365,8 @@ async def test_a_page_holds_only_a_few_large_states_at_a_time():
     assert len(opened.store.write_batch([(name, blind(b"x")) for name in names], told)) == 1
     assert await told.error() is None
     told, small, large = Told(), key(b"small"), key(b"large")
-    page = [(small, blind(b"x")), (large, blind(bytes(5 * 2**20)))]
-    assert len(opened.store.write_batch(page, told)) == 1
+    batch = [(small, blind(b"x")), (large, blind(bytes(5 * 2**20)))]
+    assert len(opened.store.write_batch(batch, told)) == 1
     assert (await told.error(), opened.store.newest(large)) == (None, None)
     told, batches = Told(), opened.engine.commit_counts.batches
     opened.store.merge_batch([(name, state(B, b"y")) for name in names], told)

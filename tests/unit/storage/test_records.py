@@ -1,4 +1,4 @@
-"""Places and sealed records."""
+"""Storage keys and sealed records."""
 
 import pytest
 from hypothesis import given
@@ -11,7 +11,7 @@ from dynamo.storage.records import after_prefix, seal, storage_key_of, unseal
 PREFIX = b"\x00\x07"
 PLAIN_KEY_BYTES_MAX = KEY_BYTES_MAX - 1 - len(PREFIX)
 
-# Around the length where a place is cut, and few different bytes, to find collisions.
+# Around the length where a storage key is cut, and few different bytes, to find collisions.
 keys = st.one_of(
     st.binary(min_size=1, max_size=40),
     st.builds(
@@ -65,7 +65,7 @@ def test_a_record_cut_short_is_found(key, payload, length):
         unseal(place, len(PREFIX), record[: length % len(record)])
 
 
-def test_a_record_of_another_place_is_refused():
+def test_a_record_of_another_storage_key_is_refused():
     record = seal(storage_key_of(PREFIX, b"one"), b"one", b"payload")
     with pytest.raises(Corrupted):
         unseal(storage_key_of(PREFIX, b"two"), len(PREFIX), record)

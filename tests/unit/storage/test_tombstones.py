@@ -109,7 +109,7 @@ async def test_a_deleted_key_that_is_written_anew_is_no_longer_listed():
 
 
 @pytest.mark.parametrize("name", [K, LONG])
-async def test_a_place_is_told_whenever_no_value_is_left_there(name):
+async def test_a_storage_key_is_told_whenever_no_value_is_left_there(name):
     listed = Listed()
     await listed.merge(name, state(A, b"1"))
     assert listed.gone == []
@@ -120,18 +120,20 @@ async def test_a_place_is_told_whenever_no_value_is_left_there(name):
         lambda held, actor, floor: held.write(actor, TOMBSTONE, held.context(), floor),
         told,
     )
-    [place] = listed.gone
+    [storage_key] = listed.gone
     await told.error()
-    assert [place] == [place for place, _ in listed.disk.scan(Table.OBJECTS, b"", None, 2)]
+    assert [storage_key] == [
+        storage_key for storage_key, _ in listed.disk.scan(Table.OBJECTS, b"", None, 2)
+    ]
     await listed.forget(name, gone)
-    assert listed.gone == [place], "a tombstone is no value"
+    assert listed.gone == [storage_key], "a tombstone is no value"
     await listed.merge(name, state(B, b"2"))
     await listed.forget(name, state(B, b"2"))
-    assert listed.gone == [place] * 2
+    assert listed.gone == [storage_key] * 2
     await listed.merge(name, state(B, b"3"))
-    listed.disk.corrupt(Table.OBJECTS, place, random.Random(1))
+    listed.disk.corrupt(Table.OBJECTS, storage_key, random.Random(1))
     assert listed.store.get(name) is None
-    assert listed.gone == [place] * 3
+    assert listed.gone == [storage_key] * 3
 
 
 async def test_stored_tombstones_are_counted():
@@ -161,8 +163,8 @@ async def test_pages_follow_on_each_other_and_stay_in_their_partition():
 async def test_an_entry_that_makes_no_sense_is_left_out():
     listed = Listed()
     await listed.merge(LONG, deleted(A))
-    [(place, entry)] = listed.disk.scan(Table.TOMBSTONES, b"", None, 2)
-    listed.disk.apply(PutRow(Table.TOMBSTONES, place, entry[:-1]))
+    [(storage_key, entry)] = listed.disk.scan(Table.TOMBSTONES, b"", None, 2)
+    listed.disk.apply(PutRow(Table.TOMBSTONES, storage_key, entry[:-1]))
     assert listed.list.page(65535, b"", 5) == ([], b"")
 
 
@@ -183,7 +185,7 @@ async def test_an_entry_is_there_though_the_commit_before_it_failed():
     assert listed.list.page(listed.partition_of(K), b"", 5) == ([Tombstone(K, 2000)], b"")
 
 
-async def test_an_actor_that_others_know_higher_dots_of_writes_no_more_where_it_forgot():
+async def test_an_actor_that_others_know_higher_dots_of_writes_no_more_where_it_collected():
     listed = Listed()
     actor = await actor_of_a_write(listed)
     made_up = encode_siblings(EMPTY.write(actor, TOMBSTONE, {actor: 10**6}, 0))
@@ -192,7 +194,7 @@ async def test_an_actor_that_others_know_higher_dots_of_writes_no_more_where_it_
     assert await actor_of_a_write(listed) != actor
 
 
-async def test_an_actor_forgets_its_own_tombstones_and_goes_on():
+async def test_an_actor_collects_its_own_tombstones_and_goes_on():
     listed = Listed()
     actor = await actor_of_a_write(listed)
     told = Told()

@@ -164,7 +164,7 @@ async def test_a_listing_goes_through_positions_in_order_and_on_from_any_of_them
     )
 
 
-async def test_a_key_too_long_for_a_place_is_listed_whole():
+async def test_a_key_too_long_for_a_storage_key_is_listed_whole():
     opened = Opened()
     long = key(b"k" * 5000)
     await opened.merge(long, state(A, b"1"))

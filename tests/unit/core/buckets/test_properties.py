@@ -279,7 +279,7 @@ def test_the_total_size_of_properties_and_types_is_bounded() -> None:
     assert of(kept, PLAIN).n_val == 4
 
 
-def test_a_full_book_accepts_changes_that_need_no_more_room() -> None:
+def test_a_full_registry_accepts_changes_that_need_no_more_space() -> None:
     kept = full(types=True)
     first = Bucket(b"default", b"0")
     change(kept, first, {"foo": "y" * 60_000})
@@ -287,7 +287,7 @@ def test_a_full_book_accepts_changes_that_need_no_more_room() -> None:
     assert of(kept, Bucket(b"later", b"b")).n_val == 3
 
 
-def test_a_full_book_accepts_facts_from_other_nodes() -> None:
+def test_a_full_registry_accepts_facts_from_other_nodes() -> None:
     kept, other = full(), registry()
     heard = change(other, PLAIN, {"foo": "x" * 60_000, "n_val": 5})
     kept.apply(kept.decode(heard))
@@ -357,7 +357,7 @@ def reset(kept: PropertyRegistry, bucket: Bucket) -> None:
     kept.apply(kept.decode(fact))
 
 
-def test_reset_buckets_make_room_for_others() -> None:
+def test_reset_buckets_free_space_for_others() -> None:
     kept = registry()
     for i in range(CHANGED_BUCKETS_MAX + 100):
         bucket = Bucket(PLAIN.bucket_type, b"%d" % i)

@@ -155,7 +155,7 @@ def test_hashes_differ_where_books_do(mine: list[Fact], theirs: list[Fact]) -> N
     assert (one.hash == other.hash) == (set(one) == set(other))
 
 
-def test_equal_books_exchange_nothing() -> None:
+def test_equal_registries_exchange_nothing() -> None:
     registry = FactRegistry([Fact(b"ma", b"1", b"x")])
     assert FactExchange(registry, *registry.digest()).next_piece() == ([], [])
 

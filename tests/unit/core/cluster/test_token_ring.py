@@ -44,7 +44,7 @@ def test_the_replicas_are_those_of_the_old_ring_in_any_order_of_the_records(memb
     assert placement_of_tokens(reversed(records), 8).to_fact() == placement.to_fact()
 
 
-def test_a_node_that_is_removed_now_keeps_its_places_until_they_have_moved():
+def test_a_node_that_is_removed_now_keeps_its_replica_slots_until_they_have_moved():
     records = [record("a", tokens=(0,)), record("b", tokens=(1,)).removed()]
     assert placement_of_tokens(records, 2).replicas == [("a", "b"), ("b", "a")]
 

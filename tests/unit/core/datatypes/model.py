@@ -197,7 +197,7 @@ class Loose:
             if self.history[earlier].path[: len(command.path)] == command.path:
                 self.seen_by_a_removal.add(earlier)
                 if earlier in seen and command.name in ("add", "add in"):
-                    self.added_again.add(earlier)  # it may stay in a life that had expired
+                    self.added_again.add(earlier)  # it may stay in an incarnation that had expired
                 elif earlier in seen:
                     self.removed_by[earlier].add(number)
         self.history.append(command)
@@ -318,7 +318,7 @@ def sliding(rng):
     actors, now_ms, by_dot = itertools.count(1), 1000, {}
     replicas = [Replica(actors, 0, rng.choice((3, 4))) for _ in range(3)]
     names, until_ms, removed = rng.choice((["increment"], ["add", "add", "remove"])), {}, set()
-    for number in range(STEPS // 2):  # so few that no replica has too many lives
+    for number in range(STEPS // 2):  # so few that no replica has too many incarnations
         now_ms += rng.choice((1, TTL_MS // 2, TTL_MS - 1))
         at, name, settled_ms = rng.choice(replicas), rng.choice(names), 0
         if rng.random() < 0.25:

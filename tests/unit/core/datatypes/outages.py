@@ -20,15 +20,15 @@ def regions(rng, level=4):
     return [Replica(actors, rng.choice((0, 0, 2000, -3000)), level) for _ in range(3)]
 
 
-def gossip(rng, replicas, share):
+def gossip(rng, replicas, fraction):
     for one, other in itertools.permutations(replicas, 2):
-        if rng.random() < share:
+        if rng.random() < fraction:
             one.take(other.state, other.past)
 
 
 def windows(rng):
     replicas, now_ms = regions(rng, rng.choice((3, 4))), 10_000
-    share, style = rng.choice((0, 0.1, 1)), rng.choice(("incr", "set", "add"))
+    fraction, style = rng.choice((0, 0.1, 1)), rng.choice(("incr", "set", "add"))
     ends_ms, by_dot = {}, {}
     for number in range(STEPS):
         now_ms += rng.choice((300, 700, 1500)) + 1  # so no two windows begin at once
@@ -47,7 +47,7 @@ def windows(rng):
             )
         by_dot[at.run(operations[0], at_ms, touch=operations[1:])] = number
         ends_ms[number], at.past = read(at.state, at_ms).expires_at_ms, at.past | {number}
-        gossip(rng, replicas, 1 if number == STEPS - 1 else share)
+        gossip(rng, replicas, 1 if number == STEPS - 1 else fraction)
         for one in replicas:
             at_ms = now_ms + one.skew_ms
             shown = commands_in(read(one.state, at_ms), by_dot)
@@ -61,7 +61,7 @@ def windows(rng):
 
 def logouts(rng):
     """`sessions` has, for each command, those that had made the key which it found."""
-    replicas, now_ms, share = regions(rng), 10_000, rng.choice((0.05, 0.2))
+    replicas, now_ms, fraction = regions(rng), 10_000, rng.choice((0.05, 0.2))
     sessions, ended_by, by_dot, deletes = {}, {}, {}, set()
     for replica in replicas:
         replica.deletes_win = True
@@ -84,7 +84,7 @@ def logouts(rng):
         else:
             ended_by[number] = found
             deletes.add(number)
-        gossip(rng, replicas, share)
+        gossip(rng, replicas, fraction)
         for one in replicas:
             ended = {made for delete in deletes & one.past for made in ended_by[delete]}
             shown = commands_in(read(one.state, now_ms + one.skew_ms), by_dot)

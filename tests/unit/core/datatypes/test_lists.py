@@ -17,10 +17,10 @@ from dynamo.errors import BadRequest
 NEIGHBOURS = ((255).to_bytes(8), (256).to_bytes(8))
 
 
-def inserted(places):
+def inserted(indexes):
     names = [*NEIGHBOURS]
-    for place in places:
-        at = place % (len(names) - 1) + 1
+    for index in indexes:
+        at = index % (len(names) - 1) + 1
         names.insert(at, between(names[at - 1], names[at]))
     return names
 
@@ -34,9 +34,9 @@ def test_names_sort_as_they_were_inserted(places):
     assert (names := inserted(places)) == sorted(set(names))
 
 
-@pytest.mark.parametrize("place", [0, -1])
-def test_a_run_of_insertions_keeps_names_short(place):
-    assert max(map(len, inserted([place] * 5000))) == 11
+@pytest.mark.parametrize("index", [0, -1])
+def test_a_run_of_insertions_keeps_names_short(index):
+    assert max(map(len, inserted([index] * 5000))) == 11
 
 
 def test_halving_one_gap_ends_with_a_refusal():

@@ -132,7 +132,7 @@ def test_a_session_that_a_logout_has_ended_can_be_collected(expires_at_ms):
     assert is_dead(encode_siblings(us.state), 4000)
 
 
-def test_no_order_of_the_siblings_extends_a_life_that_the_extension_has_not_seen():
+def test_no_order_of_the_siblings_extends_an_incarnation_that_the_extension_has_not_seen():
     a, b = regions()
 
     def hit(by):

@@ -33,7 +33,9 @@ def refusal(survey, **changes):
 
 
 @pytest.mark.parametrize(("silent", "state"), [([], SeatState.LEAVES), (["n2"], SeatState.GONE)])
-def test_a_replacement_takes_the_places_of_the_old_node_and_nothing_else_moves(silent, state):
+def test_a_replacement_takes_the_replica_slots_of_the_old_node_and_nothing_else_moves(
+    silent, state
+):
     after = planned_placement(Changes(replace={"n2": "n7"}), surveyed(SIX, silent=silent, n7={}))
     assert after.members["n2"].state is state
     assert str(after.wanted) == str(SIX.replicas).replace("n2", "n7")
@@ -135,7 +137,7 @@ def test_keys_are_given_up_only_for_the_exact_number_of_their_partitions(accepte
 @pytest.mark.parametrize(
     "held_bytes", [16 * COPY_BYTES, 0, 10**12], ids=["even", "wiped", "leftovers"]
 )
-def test_a_node_needs_room_for_its_share_whatever_one_other_node_holds(held_bytes):
+def test_a_node_needs_space_for_its_share_whatever_one_other_node_holds(held_bytes):
     needed = 16 * COPY_BYTES
     survey = surveyed(SIX, n1={"held_bytes": held_bytes}, n7={"room_bytes": needed - 1})
     assert refusal(survey, replace={"n2": "n7"}) == ["n7", str(needed), str(needed - 1)]

@@ -62,8 +62,8 @@ class History:
                 return self.now
         raise AssertionError("something is always due")
 
-    def some(self, things, share):
-        return [thing for thing in sorted(things) if self.rng.random() < share]
+    def some(self, things, fraction):
+        return [thing for thing in sorted(things) if self.rng.random() < fraction]
 
     def survey(self, **how):
         dismissed = {

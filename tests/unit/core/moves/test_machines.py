@@ -66,7 +66,7 @@ def test_a_gateway_does_not_decide_the_zone_of_its_machine():
     assert (zones["n1"], zones["g1"], status.zones_shared) == ("a", "a", [])
 
 
-def test_a_successor_on_another_machine_gets_no_place_beside_its_neighbours():
+def test_a_successor_on_another_machine_gets_no_replica_slot_beside_its_neighbours():
     survey = surveyed(on_machines(6, 3), n7=asking(machine="m2"))
     assert machines_of(planned_placement(Changes(replace={"n1": "n7"}), survey)) == {3}
 

@@ -11,7 +11,7 @@ from dynamo.core.users.permissions import Permission
 from tests.unit.http import nodes
 from tests.unit.http.nodes import HeldReads, add_members, running, until
 from tests.unit.http.talk import connected, serving, talking
-from tests.unit.http.test_logins import door
+from tests.unit.http.test_logins import front_end
 
 B = "/buckets/b"
 M = "/types/multi/buckets/b"
@@ -185,7 +185,7 @@ async def test_each_key_says_whether_its_primaries_were_reached(node, talk):
 
 
 async def test_each_key_counts_for_the_rate_limit():
-    async with door() as at:
+    async with front_end() as at:
         login = await at.user((Permission.PUT,), requests_per_s=3)
         items = [{"key": f"{number}", "value": ""} for number in range(100)]
         results = await bulk(at.talk, f"{B}/bulk/put", items, login)

@@ -35,7 +35,7 @@ async def _scraped(talk):
 
 
 def _only(metric):
-    """A figure as it comes back."""
+    """A metric as it comes back."""
     text = MetricsHandler([metric], "n1", health=None).exposition("").body.decode()
     return next(family for family in text_families(text) if family.name == f"dynamo_{metric.name}")
 
@@ -59,7 +59,7 @@ async def test_every_count_is_in_metrics_with_its_help_and_in_stats(node, talk):
         assert shown[f"{metric.name}_total"] == value
 
 
-async def test_the_interface_s_own_figures_are_there_and_go_on(talk):
+async def test_the_interface_s_own_metrics_are_there_and_go_on(talk):
     await talk.get("/ping")
     first = await _scraped(talk)
     second = await _scraped(talk)

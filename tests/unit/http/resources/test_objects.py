@@ -168,12 +168,12 @@ async def test_a_store_can_show_what_it_stored(talk):
 )
 async def test_a_post_without_a_key_draws_one(talk, path, prefix):
     told = [await talk.ask("POST", path, PLAIN, b"auto") for _ in range(2)]
-    places = [answer.headers["location"] for answer in told]
+    locations = [answer.headers["location"] for answer in told]
     assert [answer.status for answer in told] == [201, 201]
-    assert len(set(places)) == 2
-    for place in places:
-        assert re.fullmatch("[0-9A-Za-z]{27}", place.removeprefix(prefix))
-        assert (await talk.get(place)).body == b"auto"
+    assert len(set(locations)) == 2
+    for location in locations:
+        assert re.fullmatch("[0-9A-Za-z]{27}", location.removeprefix(prefix))
+        assert (await talk.get(location)).body == b"auto"
     shown = await talk.ask("POST", f"{path}?returnbody=true", PLAIN, b"auto")
     assert (shown.status, shown.body) == (201, b"auto")
     assert "x-riak-vclock" in shown.headers

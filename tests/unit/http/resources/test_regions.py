@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.reports.regions import Regions, RegionStatus, SlowKey
 from dynamo.node.extensions.regions.admin.region_commands import RegionCommands
-from tests.unit.http.test_logins import door
+from tests.unit.http.test_logins import front_end
 
 SLOW = SlowKey(bucket="redis/0", key="session:secret", size_bytes=1, waited_ms=1)
 
@@ -20,7 +20,7 @@ async def test_the_name_of_a_slow_key_needs_a_grant_on_any(monkeypatch, grants, 
         return Regions(name="eu", regions=[RegionStatus(name="us", state="linked", slow_key=SLOW)])
 
     monkeypatch.setattr(RegionCommands, "status", status)
-    async with door() as opened:
+    async with front_end() as opened:
         login = await opened.user(("dynamo.observe",), *grants)
         told = await opened.talk.ask("GET", "/admin/regions", login, b"")
     assert json.loads(told.body)["regions"][0]["slow_key"]["key"] == shown

@@ -86,11 +86,11 @@ async def test_a_node_without_its_peers_is_ready_but_not_for_quorums():
     async with running(n_val=3, redis_port=6379) as node, talking(node) as talk:
         add_members(node, n2=(0,), n3=(3,))
         assert (await talk.get("/ready")).status == 200
-        for door in ("http", "redis"):
-            told = await talk.get(f"/ready?quorum={door}")
+        for front_end in ("http", "redis"):
+            told = await talk.get(f"/ready?quorum={front_end}")
             assert (told.status, "0 of its 2 peers" in told.text) == (503, True)
             node.view.reached("n2")
-            assert (await talk.get(f"/ready?quorum={door}")).status == 200
+            assert (await talk.get(f"/ready?quorum={front_end}")).status == 200
             node.view.reachable.discard("n2")
 
 

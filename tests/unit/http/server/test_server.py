@@ -346,7 +346,7 @@ async def test_chunks_that_are_broken_are_a_bad_request(talk, caplog):
     assert caplog.records == []
 
 
-# -- life ----------------------------------------------------------------------------------------
+# -- life cycle ----------------------------------------------------------------------------------
 
 
 async def test_a_taken_port_is_named():

@@ -44,7 +44,7 @@ NAMES = [
     *islice(_of_the_first_partition(b"%d" % number for number in count()), 6),
     *islice(_of_the_first_partition(b"k" * 600 + b"%d" % number for number in count()), 4),
 ]
-"""The places of long ones are in the order of their digests."""
+"""The storage keys of long ones are in the order of their digests."""
 
 Copy = Mapping[bytes, bool]
 """Keys, and whether they are live."""

@@ -27,7 +27,7 @@ def later(number: int, body: bytes = b"") -> Fact:
 
 
 def fill(known: ClusterView) -> int:
-    """Learn large facts until there is no room. Returns their number."""
+    """Learn large facts until there is no space. Returns their number."""
     body = bytes(FACT_BYTES_MAX - 100)
     for number in range(FACTS_BYTES_MAX // len(body) + 1):
         try:
@@ -42,7 +42,7 @@ def test_the_bytes_of_facts_are_bounded_well_above_what_clients_may_change() -> 
     count = fill(known)
     assert 3 * REGISTRY_BYTES_MAX < known.facts.size_bytes <= FACTS_BYTES_MAX
     assert len(known.facts) == count
-    # What is not new, or takes no more room than before, needs none.
+    # What is not new, or takes no more space than before, needs none.
     assert not known.learn(later(0))
     assert known.learn(later(0)._replace(version=b"2"))
 
@@ -57,7 +57,7 @@ def test_the_number_of_facts_is_limited() -> None:
     assert known.learn(record(2))
 
 
-def test_members_have_room_when_nothing_else_has() -> None:
+def test_members_have_space_when_nothing_else_has() -> None:
     known = view()
     fill(known)
     for number in range(2, 20):

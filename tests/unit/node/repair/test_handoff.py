@@ -191,7 +191,7 @@ async def test_a_refused_hint_does_not_block_others() -> None:
 
 
 async def test_a_refused_hint_is_dropped_if_its_target_has_the_write():
-    """Otherwise the tombstone of a key that was deleted since could never be forgotten."""
+    """Otherwise the tombstone of a key that was deleted since could never be collected."""
     async with holding(reachable=[N2]) as holder:
         await holder.keep(N2, b"1", b"2")
         start(holder)

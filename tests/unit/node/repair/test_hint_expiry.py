@@ -266,11 +266,11 @@ async def test_a_hint_stays_for_a_copy_without_its_write_if_handoff_is_off():
 
 # -- when ------------------------------------------------------------------------------------------
 
-ROOM_BYTES = 100 * (len(key(b"00")) + len(VALUE))
+QUOTA_BYTES = 100 * (len(key(b"00")) + len(VALUE))
 
 
-async def test_the_oldest_hints_are_dropped_before_the_room_is_full():
-    keeper = Keeper([N2, N3, N4], bytes_max=ROOM_BYTES)
+async def test_the_oldest_hints_are_dropped_before_the_quota_is_full():
+    keeper = Keeper([N2, N3, N4], bytes_max=QUOTA_BYTES)
     names = [b"%02d" % number for number in range(90)]
     await keeper.keep(*names[:75])
     assert await keeper.look() == 75
@@ -280,8 +280,8 @@ async def test_the_oldest_hints_are_dropped_before_the_room_is_full():
     assert [row.key for row in keeper.store.oldest()] == [key(name) for name in names[-left:]]
 
 
-async def test_hints_that_can_be_delivered_are_not_dropped_for_room():
-    keeper = Keeper([N2, N3, N4], bytes_max=ROOM_BYTES)
+async def test_hints_that_can_be_delivered_are_not_dropped_for_space():
+    keeper = Keeper([N2, N3, N4], bytes_max=QUOTA_BYTES)
     await keeper.keep(*(b"%02d" % number for number in range(90)))
     keeper.view.reachable.add(N2)
     assert await keeper.look() == 90

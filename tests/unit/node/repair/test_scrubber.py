@@ -81,7 +81,7 @@ class Kept:
         assert await told.error() is None
 
     def row(self, table: Table, name: bytes) -> bytes:
-        """The place on the disk of the object or of the entry of a key."""
+        """The storage key of the object or of the entry of a key."""
         if table is Table.TREES:
             return self.trees.index.storage_key(name)
         return storage_key_of(RING.partition_of(name).to_bytes(2, "big"), name)
@@ -134,8 +134,8 @@ def test_a_large_object_without_a_head_gets_one_and_is_then_checked_off_the_loop
     async def scenario(kept: Kept) -> None:
         large = state(A, bytes(LARGE_BYTES_MIN))
         await kept.merge(name, large)
-        for place, _ in kept.disk.scan(Table.META, b"large:", b"large;", 10):
-            kept.disk.apply(DeleteRow(Table.META, place))
+        for storage_key, _ in kept.disk.scan(Table.META, b"large:", b"large;", 10):
+            kept.disk.apply(DeleteRow(Table.META, storage_key))
         kept.crash(0)
         assert name not in kept.store.large
         await kept.settled()
@@ -262,14 +262,18 @@ def test_an_entry_with_a_damaged_key_is_replaced() -> None:
         await kept.settled()
         for name in KEYS:
             await kept.merge(name, state(A, b"1"))
-        place = kept.row(Table.TREES, KEYS[0])
-        record = kept.disk.get(Table.TREES, place)
+        storage_key = kept.row(Table.TREES, KEYS[0])
+        record = kept.disk.get(Table.TREES, storage_key)
         assert record is not None
-        kept.disk.apply(DeleteRow(Table.TREES, place))
-        kept.disk.apply(PutRow(Table.TREES, place[:3] + bytes([place[3] ^ 4]) + place[4:], record))
+        kept.disk.apply(DeleteRow(Table.TREES, storage_key))
+        kept.disk.apply(
+            PutRow(
+                Table.TREES, storage_key[:3] + bytes([storage_key[3] ^ 4]) + storage_key[4:], record
+            )
+        )
         kept.trees.unload(range(PARTITIONS))
         await kept.settled()
-        assert kept.disk.get(Table.TREES, place) == record
+        assert kept.disk.get(Table.TREES, storage_key) == record
         assert kept.in_memory() == kept.by_objects()
 
     in_loop(scenario)
@@ -294,10 +298,10 @@ def test_objects_older_than_the_index_get_their_entries_at_the_first_start() -> 
             await kept.merge(name, state(A, b"x"))
         await kept.settled()
         before = kept.indexed(), kept.in_memory()
-        for place, _ in kept.disk.scan(Table.TREES, b"", None, 1000):
-            kept.disk.apply(DeleteRow(Table.TREES, place))
-        for place, _ in kept.disk.scan(Table.META, b"", None, 1000):
-            kept.disk.apply(DeleteRow(Table.META, place))
+        for storage_key, _ in kept.disk.scan(Table.TREES, b"", None, 1000):
+            kept.disk.apply(DeleteRow(Table.TREES, storage_key))
+        for storage_key, _ in kept.disk.scan(Table.META, b"", None, 1000):
+            kept.disk.apply(DeleteRow(Table.META, storage_key))
         kept.crash(survivors=0)
         await kept.settled()
         assert (kept.indexed(), kept.in_memory()) == before
@@ -314,8 +318,8 @@ def test_an_entry_without_an_object_is_removed() -> None:
     async def scenario(kept: Kept) -> None:
         await kept.merge(KEYS[0], state(A, b"x"))
         await kept.settled()
-        place = kept.row(Table.OBJECTS, KEYS[0])
-        kept.disk.apply(DeleteRow(Table.OBJECTS, place))
+        storage_key = kept.row(Table.OBJECTS, KEYS[0])
+        kept.disk.apply(DeleteRow(Table.OBJECTS, storage_key))
         await kept.scrubber.scrub(RING.partition_of(KEYS[0]))
         await asyncio.sleep(1)
         await kept.settled()
@@ -380,7 +384,7 @@ def test_the_scan_is_only_as_fast_as_its_round_needs(monkeypatch, round_s, rate)
     assert simulate(most_rows_per_s) == pytest.approx(rate, abs=2 * scrubber.OBJECTS_AT_ONCE)
 
 
-def test_a_scrub_ends_although_a_damaged_place_leads_backwards() -> None:
+def test_a_scrub_ends_although_a_damaged_storage_key_leads_backwards() -> None:
     async def scenario(kept: Kept) -> None:
         for name in KEYS:
             await kept.merge(name, state(A, b"x"))
@@ -388,7 +392,7 @@ def test_a_scrub_ends_although_a_damaged_place_leads_backwards() -> None:
         sound, last = kept.engine.keys, kept.store.storage_keys(0, b"", 100)[-1]
         damaged = last[:2] + b"\0" * (len(last) - 2)  # it stays where it was on its page
         kept.engine.keys = lambda *asked: [  # type: ignore[method-assign]
-            damaged if place == last else place for place in sound(*asked)
+            damaged if storage_key == last else storage_key for storage_key in sound(*asked)
         ]
         await asyncio.wait_for(kept.scrubber.scrub(0, rate_max=100), 10)
 

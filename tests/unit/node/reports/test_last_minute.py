@@ -3,7 +3,7 @@ from dynamo.node.reports.last_minute import LastMinute
 
 
 class Counted:
-    """One count among other figures, and a clock that a test moves on second by second."""
+    """One count among other metrics, and a clock that a test moves on second by second."""
 
     def __init__(self):
         self.count = 7

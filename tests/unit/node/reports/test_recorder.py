@@ -20,7 +20,7 @@ def test_a_disk_is_stalled_only_while_writes_wait_and_none_is_stored():
     assert seen == [0, 0, 0, 0, 2, 4, 0]
 
 
-def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_figure():
+def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_metric():
     now = {"s": 0, "cpu_seconds": 0}
     recorder = Recorder(Stats(int), lambda: now["s"], int)
     assert recorder.cpu_cores(60) is None
@@ -29,7 +29,7 @@ def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_
     assert recorder.cpu_cores(60) == 0.25
 
 
-async def test_every_figure_that_the_reports_read_by_name_exists():
+async def test_every_metric_that_the_reports_read_by_name_exists():
     async with running() as node, talking(node) as talk:
         node.statistics.add(process_metrics())
         names = set()

@@ -32,7 +32,7 @@ HELD = [
 
 
 def begun(replicas, way, quorum):
-    """The future of a key request whose batch has begun to read it; None if the batch declines at
+    """The future of a key request whose batch has begun to read it; None if the batch falls back at
     once.
     """
     view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way)
@@ -40,13 +40,13 @@ def begun(replicas, way, quorum):
     ctx = replicas.context(N5, read_repair=False, stopwatch_s=lambda: 0.0)
     done, tasks = ctx.loop.create_future(), []
 
-    async def alone(key_request):
+    async def slow_path(key_request):
         reader = Reader(ctx, view, TIME, replicas.senders, None, None)
         await reader.read(key_request, key_request.deadline_s)
         return key_request.state
 
     def fall_back(key_request, _why):
-        tasks.append(asyncio.ensure_future(alone(key_request)))
+        tasks.append(asyncio.ensure_future(slow_path(key_request)))
         tasks[0].add_done_callback(done.set_result)
 
     batches = ReadBatches(

@@ -210,7 +210,7 @@ async def test_coordinator_keeps_no_hint_for_itself_nor_where_its_own_disk_faile
 
 
 def full(target, key, state):
-    """This node has no room for hints."""
+    """This node has no space for hints."""
     raise HintsFull("no room")
 
 
@@ -248,7 +248,7 @@ async def test_a_full_coordinator_writes_if_the_other_nodes_are_enough():
     await write.done
 
 
-async def test_a_stand_in_without_room_is_replaced():
+async def test_a_stand_in_without_free_space_is_replaced():
     replicas = Replicas()
     write = _write(replicas, SLOTS_OF_ME, stand_ins=(N5,))
     write.start(b"state", stored_by=None)
@@ -256,7 +256,7 @@ async def test_a_stand_in_without_room_is_replaced():
     assert replicas.request_to(N5) == hint_for(N3)
 
 
-async def test_a_write_without_room_anywhere_is_definitely_not_stored():
+async def test_a_write_without_free_space_anywhere_is_definitely_not_stored():
     replicas = Replicas()
     write = _write(replicas, (Slot(N4, N1),), check_free_space=full, w=1)
     write.start(b"state", stored_by=None)

@@ -170,9 +170,9 @@ def filled(names: Sequence[bytes]) -> Disk:
     trees = MerkleTrees(MemoryEngine(Disk()), PARTITIONS, RING.partition_of, lambda bucket: 3)
     operations: list[Operation] = []
     for name in names:
-        place = storage_key_of(RING.partition_of(name).to_bytes(2, "big"), name)
-        operations.append(PutRow(Table.OBJECTS, place, seal(place, name, OLD)))
-        trees.along([ObjectChange(place, name, b"", OLD)], operations)
+        storage_key = storage_key_of(RING.partition_of(name).to_bytes(2, "big"), name)
+        operations.append(PutRow(Table.OBJECTS, storage_key, seal(storage_key, name, OLD)))
+        trees.along([ObjectChange(storage_key, name, b"", OLD)], operations)
     disk = Disk()
     for operation in sorted(operations, key=lambda operation: operation.key):
         disk.apply(operation)

@@ -14,8 +14,8 @@ def streamed(sample, partition=7):
     keys = [key(b"%03d" % number) for number in range(len(sample))]
     rows = [(one, mark == "x") for one, mark in zip(keys, sample, strict=True)]
     start, stop = range_to_stream(partition, reversed(rows)) or (b"\xff\xff\xff", b"")
-    places = [storage_key_of(partition_prefix(partition), one) for one in keys]
-    return "".join("^" if start <= at and (at < stop or not stop) else " " for at in places)
+    storage_keys = [storage_key_of(partition_prefix(partition), one) for one in keys]
+    return "".join("^" if start <= at and (at < stop or not stop) else " " for at in storage_keys)
 
 
 @pytest.mark.parametrize(

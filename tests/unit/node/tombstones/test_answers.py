@@ -204,7 +204,7 @@ async def collect(member: Member, keys: list[bytes], digests: list[bytes]) -> Re
     return await member.asked(TombstoneCollect(keys, digests))
 
 
-async def test_only_tombstones_with_the_given_digest_are_forgotten() -> None:
+async def test_only_tombstones_with_the_given_digest_are_collected() -> None:
     cluster = Cluster()
     member, key = cluster.owner, cluster.key
     assert await collect(member, [], []) == TombstonesKept([])

@@ -1,4 +1,4 @@
-"""Who is asked before a deleted key is forgotten, and what keeps it from being forgotten."""
+"""Who is asked before a deleted key is collected, and what keeps it from being collected."""
 
 from dataclasses import replace
 
@@ -43,7 +43,7 @@ async def deleted_everywhere() -> Cluster:
 # -- what is collected ---------------------------------------------------------------------------
 
 
-async def test_a_key_that_is_deleted_on_all_primaries_is_forgotten_by_its_owner_last() -> None:
+async def test_a_key_that_is_deleted_on_all_primaries_is_collected_by_its_owner_last() -> None:
     cluster = await deleted_everywhere()
     assert await cluster.owner.look() == {}
     assert cluster.holders() == []
@@ -131,14 +131,14 @@ async def test_unchecked_tombstones_are_reported_as_such() -> None:
 
 async def test_an_entry_whose_key_is_not_deleted_is_removed() -> None:
     cluster = await deleted_everywhere()
-    place = cluster.owner.disk.scan(Table.TOMBSTONES, b"", None, 1)[0][0]
-    entry = cluster.owner.disk.get(Table.TOMBSTONES, place)
+    storage_key = cluster.owner.disk.scan(Table.TOMBSTONES, b"", None, 1)[0][0]
+    entry = cluster.owner.disk.get(Table.TOMBSTONES, storage_key)
     await cluster.owner.store(
         cluster.key, encode_siblings(EMPTY.write(Actor(b"B" * 8), b"", {}, 0))
     )
     assert cluster.owner.list.held == 0
     assert entry is not None
-    cluster.owner.disk.apply(PutRow(Table.TOMBSTONES, place, entry))
+    cluster.owner.disk.apply(PutRow(Table.TOMBSTONES, storage_key, entry))
     await cluster.owner.look()
     assert not any(kind is TombstoneAsk for _, kind in cluster.asked)
     await cluster.owner.store(key_named(b"other"), LIVE)  # behind it on the way to the disk
@@ -266,11 +266,11 @@ async def test_a_primary_that_answers_late_is_asked_again():
     cluster = await deleted_everywhere()
     second = cluster.primaries[1]
 
-    async def forget_and_lose_the_answer():
+    async def collect_and_lose_the_answer():
         await cluster.members[second].forget(cluster.key, DELETED)
         return PeerLost("no answer in time")
 
-    cluster.before[second, TombstoneCollect, 1] = forget_and_lose_the_answer
+    cluster.before[second, TombstoneCollect, 1] = collect_and_lose_the_answer
     assert await cluster.owner.look() == {}
     assert cluster.holders() == []
 

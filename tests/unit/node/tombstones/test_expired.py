@@ -38,7 +38,7 @@ async def test_a_quiet_key_is_collected_as_soon_as_it_has_expired():
     assert not cluster.owner.expired.held
 
 
-@pytest.mark.parametrize("bug", [None, expiry_bugs.forgets_at_once])
+@pytest.mark.parametrize("bug", [None, expiry_bugs.collects_at_once])
 async def test_an_expired_key_waits_for_older_values_that_are_on_their_way(bug):
     with (bug or contextlib.nullcontext)():
         cluster = Cluster()

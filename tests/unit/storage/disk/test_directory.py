@@ -178,8 +178,8 @@ def test_a_store_that_needs_more_than_its_limit_names_the_setting(tmp_path):
         old = env.open_db(OLD_TABLE)
         with env.begin(old, write=True) as writing:
             for number in range(900):
-                place = b"\x02n1%04d" % number
-                writing.put(place, seal(place, b"", bytes(1000)))
+                storage_key = b"\x02n1%04d" % number
+                writing.put(storage_key, seal(storage_key, b"", bytes(1000)))
     with pytest.raises(StartupError, match="map_bytes_max"):
         migrate(tmp_path)
 

@@ -41,7 +41,7 @@ def test_a_detached_lineage_survives_its_file(tmp_path):
         assert store.read() == lineage
 
 
-async def test_marks_survive_the_file_and_a_later_write_wins_over_a_save(tmp_path):
+async def test_lineage_points_survive_the_file_and_a_later_write_wins_over_a_save(tmp_path):
     store = LineageFile(tmp_path)
     ticked = replace(begin(store, DRAWN).after_tick(), seen={"n2": LineagePoint(DRAWN, 7)})
     await store.save(ticked)

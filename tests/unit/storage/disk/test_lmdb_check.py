@@ -115,7 +115,7 @@ async def test_a_copy_of_a_store_at_work_is_refused_if_it_is_of_two_moments(copy
 
 async def test_a_file_that_ends_within_a_value_is_refused(tmp_path):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
-    for number in range(5):  # so that there is room for the tree before the value
+    for number in range(5):  # so that there is space for the tree before the value
         assert await committed(engine, PutRow(Table.META, b"%d" % number, b"v")) is None
     assert await committed(engine, PutRow(Table.OBJECTS, b"k", b"v" * 100_000)) is None
     await engine.close()

@@ -125,7 +125,7 @@ async def test_a_store_that_cannot_be_opened_says_where_and_why(tmp_path):
 
 @pytest.mark.parametrize("room_bytes", [0, 5_000, 20_000])
 async def test_a_store_is_made_wholly_or_not_at_all(tmp_path, room_bytes):
-    (tmp_path / "lock.mdb").write_bytes(bytes(8192))  # there was room for this
+    (tmp_path / "lock.mdb").write_bytes(bytes(8192))  # there was space for this
     with files_of_at_most(room_bytes), pytest.raises(StartupError, match=str(tmp_path)):
         LmdbEngine(tmp_path)
     engine = LmdbEngine(tmp_path)
@@ -267,7 +267,7 @@ def test_a_store_that_placements_would_fill_is_refused():
         reserve.require_space(2**21, partitions=8192)
 
 
-async def test_an_emptied_store_counts_its_free_pages_as_room(tmp_path):
+async def test_an_emptied_store_counts_its_free_pages_as_free_space(tmp_path):
     engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
     empty = engine.size
     keys = await filled(engine)

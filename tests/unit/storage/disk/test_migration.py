@@ -1,4 +1,4 @@
-"""Hints of format 3 are moved to their places in format 4, wherever the move is cut off."""
+"""Hints of format 3 are moved to their storage keys in format 4, wherever the move is cut off."""
 
 import random
 from itertools import islice
@@ -47,8 +47,8 @@ def store_as_format_3(path):
         with env.begin(write=True) as writing:
             for sequence, ((target, name), held) in enumerate(HELD.items(), start=1):
                 row = HintRow(target, sequence, sequence, 1_000, len(name) + len(held), name)
-                place = old_storage_key(target, name)
-                writing.put(place, seal_hint(place, row, held), db=hints)
+                storage_key = old_storage_key(target, name)
+                writing.put(storage_key, seal_hint(storage_key, row, held), db=hints)
                 writing.put(row_storage_key(target, sequence), seal_row(row), db=order)
             writing.put(LEDGER_STORAGE_KEY, seal_ledger(HintCounts(stored=len(HELD))), db=meta)
 
@@ -57,13 +57,13 @@ def old_storage_key(target, name):
     return storage_key_of(prefix_of(target), name)
 
 
-def flip_a_bit(path, table, place):
+def flip_a_bit(path, table, storage_key):
     with lmdb.open(str(path), map_size=MAP_BYTES_MAX, max_dbs=len(Table)) as env:
         db = env.open_db(table)
         with env.begin(db, write=True) as writing:
-            record = bytearray(writing.get(place))
+            record = bytearray(writing.get(storage_key))
             record[random.Random(1).randrange(len(record))] ^= 1
-            writing.put(place, bytes(record))
+            writing.put(storage_key, bytes(record))
 
 
 def move(path, steps=None):
@@ -84,7 +84,7 @@ async def test_a_move_that_is_cut_off_is_gone_on_with(tmp_path, steps):
     move(tmp_path)
     assert move(tmp_path) == 0
     engine, store = await opened(tmp_path)
-    assert {place: store.get(*place) for place in HELD} == HELD
+    assert {hint: store.get(*hint) for hint in HELD} == HELD
     for target in (N1, N12):
         mine = [name for owner, name in HELD if owner == target]
         assert [row.key for row in store.rows(target, 0, 10)] == mine
@@ -110,11 +110,11 @@ async def test_unreadable_hints_are_accounted_for_after_the_move(tmp_path, name,
     await store.close()
     assert store.targets() == {N1: 3, N12: 2}
     assert store.counts == HintCounts(stored=len(HELD), expired=1)
-    assert {place for place in HELD if store.get(*place) is None} == {(N1, name)}
+    assert {hint for hint in HELD if store.get(*hint) is None} == {(N1, name)}
     await engine.close()
 
 
-async def test_a_hint_at_a_damaged_place_does_not_stop_the_others(tmp_path):
+async def test_a_hint_at_a_damaged_storage_key_does_not_stop_the_others(tmp_path):
     store_as_format_3(tmp_path)
     with lmdb.open(str(tmp_path), map_size=MAP_BYTES_MAX, max_dbs=len(Table)) as env:
         old = env.open_db(OLD_TABLE)
@@ -122,7 +122,7 @@ async def test_a_hint_at_a_damaged_place_does_not_stop_the_others(tmp_path):
             writing.put(b"\x02n\xff1", b"no hint")
     move(tmp_path)
     engine, store = await opened(tmp_path)
-    assert {place: store.get(*place) for place in HELD} == HELD
+    assert {hint: store.get(*hint) for hint in HELD} == HELD
     await engine.close()
 
 

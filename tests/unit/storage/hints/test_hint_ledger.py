@@ -166,7 +166,7 @@ class Keeper(RuleBasedStateMachine):
 
 
 class FullKeeper(Keeper):
-    """A store that has room for a few hints."""
+    """A store that has space for a few hints."""
 
     BYTES_MAX = 150
 

@@ -64,7 +64,7 @@ async def test_what_is_left_is_whole_and_everything_is_accounted_for(seed):
         do(rng.choice(TARGETS), rng.choice(KEYS))
         if rng.random() < 0.5:
             await asyncio.sleep(0)
-    for _ in range(20):  # until no fault is left, and all that is unreadable was met and mended
+    for _ in range(20):  # until no fault is left, and all that is unreadable was met and repaired
         for target in TARGETS:
             look(target, KEYS[0])
             for name in KEYS:

@@ -34,7 +34,7 @@ def partition_of(encoded):
     return 7 if len(encoded) < 500 else 8
 
 
-def place_of_hint(target, encoded):
+def storage_key_of_hint(target, encoded):
     return hint_storage_key(target, partition_of(encoded), encoded)
 
 
@@ -134,10 +134,10 @@ async def test_a_hint_that_the_disk_does_not_give_fails_no_other(monkeypatch):
     opened = Opened()
     read = opened.engine.get
 
-    def get(table, place):
-        if place == place_of_hint(N1, K):
+    def get(table, storage_key):
+        if storage_key == storage_key_of_hint(N1, K):
             raise StorageError("a bad page")
-        return read(table, place)
+        return read(table, storage_key)
 
     monkeypatch.setattr(opened.engine, "get", get)
     told = [opened.begin_merge(*name, state(A, b"1")) for name in [(N1, K), (N2, K)]]
@@ -408,8 +408,8 @@ async def test_closing_finishes_what_was_taken():
 SIZE_BYTES = len(key(b"00")) + len(state(A, b"x" * 100))
 
 
-async def test_a_hint_without_room_is_refused_and_none_is_dropped_for_it():
-    """What is on its way to the disk has taken its part of the room."""
+async def test_a_hint_over_the_quota_is_refused_and_none_is_dropped_for_it():
+    """What is on its way to the disk has taken its part of the quota."""
     opened = Opened(bytes_max=10 * SIZE_BYTES)
     tolds = [
         opened.begin_merge((N1, N2)[number % 2], key(b"%02d" % number), state(A, b"x" * 100))
@@ -425,7 +425,7 @@ async def test_a_hint_without_room_is_refused_and_none_is_dropped_for_it():
     assert opened.store.targets() == again(opened).targets() == {N1: 5, N2: 5}
 
 
-async def test_a_full_store_takes_what_needs_no_more_room_and_what_deliveries_leave():
+async def test_a_full_store_takes_what_needs_no_more_space_and_what_deliveries_leave():
     opened = Opened(bytes_max=2 * SIZE_BYTES)
     for name in (b"01", b"02"):
         await opened.merge(N1, key(name), state(A, b"x" * 100))
@@ -449,7 +449,7 @@ async def test_a_store_that_holds_more_than_it_may_keeps_it():
     assert opened.order(N1) == [K]
 
 
-async def test_the_room_of_a_hint_that_the_disk_refused_is_free_again():
+async def test_the_space_of_a_hint_that_the_disk_refused_is_free_again():
     opened = Opened(bytes_max=SIZE_BYTES)
     opened.engine.fail_next_commit(Fault.FULL)
     refused = opened.begin_merge(N1, key(b"01"), state(A, b"x" * 100))
@@ -457,7 +457,7 @@ async def test_the_room_of_a_hint_that_the_disk_refused_is_free_again():
     await opened.merge(N1, key(b"02"), state(A, b"x" * 100))
 
 
-async def test_what_replaces_a_hint_that_is_delivered_meanwhile_stays_within_the_room():
+async def test_what_replaces_a_hint_that_is_delivered_meanwhile_stays_within_the_quota():
     opened = Opened(bytes_max=2 * SIZE_BYTES)
     held = state(A, b"x" * 100)
     await opened.merge(N1, key(b"01"), held)
@@ -581,17 +581,17 @@ async def test_a_backlog_of_nothing_is_empty():
 # -- what cannot be read -------------------------------------------------------------------------
 
 
-def rot(opened, table, place):
-    record = opened.disk.get(table, place)
+def rot(opened, table, storage_key):
+    record = opened.disk.get(table, storage_key)
     assert record is not None
-    opened.disk.corrupt(table, place, random.Random(1))
+    opened.disk.corrupt(table, storage_key, random.Random(1))
 
 
 async def test_a_hint_that_cannot_be_read_is_missing_and_goes():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, key(b"2"), state(A, b"2"))
-    rot(opened, Table.HINTS, place_of_hint(N1, K))
+    rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
     for _ in range(2):
         assert opened.store.get(N1, K) is None
     await opened.settle()
@@ -604,7 +604,7 @@ async def test_a_hint_that_cannot_be_read_is_missing_and_goes():
 async def test_a_write_replaces_a_hint_that_cannot_be_read():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
-    rot(opened, Table.HINTS, place_of_hint(N1, K))
+    rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
     backlog = opened.store.backlog()
     await opened.merge(N1, K, state(B, b"2"))
     assert opened.store.get(N1, K) == state(B, b"2")
@@ -613,7 +613,7 @@ async def test_a_write_replaces_a_hint_that_cannot_be_read():
     assert backlog.empty.is_set()
 
 
-async def test_a_row_that_cannot_be_read_is_mended_by_its_record():
+async def test_a_row_that_cannot_be_read_is_repaired_by_its_record():
     opened = Opened()
     keys = [key(b"1"), key(b"2"), key(b"3")]
     for encoded in keys:
@@ -639,7 +639,7 @@ async def test_a_ledger_that_cannot_be_read_begins_anew_with_what_is_held():
 async def test_a_hint_whose_record_and_row_rot_is_accounted_for_once(first):
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
-    rot(opened, Table.HINTS, place_of_hint(N1, K))
+    rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
     rot(opened, Table.HINT_ORDER, row_storage_key(N1, 1))
 
     def look(what):
@@ -659,11 +659,11 @@ async def test_a_hint_whose_record_and_row_rot_is_accounted_for_once(first):
 
 
 def rot_whole(opened, encoded, sequence):
-    rot(opened, Table.HINTS, place_of_hint(N1, encoded))
+    rot(opened, Table.HINTS, storage_key_of_hint(N1, encoded))
     rot(opened, Table.HINT_ORDER, row_storage_key(N1, sequence))
 
 
-async def test_one_look_mends_all_that_cannot_be_read_and_keeps_the_rest():
+async def test_one_look_repairs_all_that_cannot_be_read_and_keeps_the_rest():
     opened = Opened()
     keys = [LONG, K, key(b"3"), key(b"4"), key(b"5")]
     for encoded in keys:
@@ -671,20 +671,20 @@ async def test_one_look_mends_all_that_cannot_be_read_and_keeps_the_rest():
     rot_whole(opened, LONG, 1)
     rot_whole(opened, K, 2)
     rot(opened, Table.HINT_ORDER, row_storage_key(N1, 3))
-    rot(opened, Table.HINTS, place_of_hint(N1, keys[3]))
+    rot(opened, Table.HINTS, storage_key_of_hint(N1, keys[3]))
     opened.order(N1)
     await opened.settle()
     assert opened.order(N1) == [keys[2], keys[4]]
-    places = [place for place, _ in opened.disk.scan(Table.HINTS, b"", None, 10)]
-    assert places == [place_of_hint(N1, keys[2]), place_of_hint(N1, keys[4])]
+    storage_keys = [storage_key for storage_key, _ in opened.disk.scan(Table.HINTS, b"", None, 10)]
+    assert storage_keys == [storage_key_of_hint(N1, keys[2]), storage_key_of_hint(N1, keys[4])]
     assert opened.store.counts == HintCounts(stored=5, expired=3)
     assert again(opened).targets() == opened.store.targets() == {N1: 2}
 
 
-async def test_writes_wait_for_what_is_mended_and_fail_if_it_cannot_be():
+async def test_writes_wait_for_what_is_repaired_and_fail_if_it_cannot_be():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
-    rot(opened, Table.HINTS, place_of_hint(N1, K))
+    rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
     opened.engine.fail_next_commit(Fault.FULL)
     assert isinstance(await opened.begin_merge(N1, K, state(B, b"2")).error(), CommitFailed)
     await opened.merge(N1, K, state(B, b"3"))
@@ -696,12 +696,12 @@ async def test_a_hint_that_cannot_be_read_speaks_of_nothing_and_goes():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, key(b"2"), state(A, b"2"))
-    rot(opened, Table.HINTS, place_of_hint(N1, K))
+    rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
     opened.disk.apply(DeleteRow(Table.HINT_ORDER, row_storage_key(N1, 1)))
     opened = Opened(opened.disk)
     assert not opened.store.has_hint(K)
     await opened.settle()
-    assert opened.disk.get(Table.HINTS, place_of_hint(N1, K)) is None
+    assert opened.disk.get(Table.HINTS, storage_key_of_hint(N1, K)) is None
     assert opened.order(N1) == [key(b"2")]
 
 
@@ -709,7 +709,7 @@ async def test_a_row_that_rots_is_accounted_for_once_however_often_it_is_met():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, key(b"2"), state(A, b"2"))
-    rot(opened, Table.HINTS, place_of_hint(N1, K))
+    rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
     rot(opened, Table.HINT_ORDER, row_storage_key(N1, 1))
 
     def look():
@@ -759,5 +759,5 @@ async def test_hints_that_cannot_be_read_are_not_listed():
     for name in names:
         await opened.merge(N1, name, state(A, b"1"))
     for name in names[1:4]:
-        rot(opened, Table.HINTS, place_of_hint(N1, name))
+        rot(opened, Table.HINTS, storage_key_of_hint(N1, name))
     assert listed(opened, N1, 7, limit=1) == [names[0], *names[4:]]

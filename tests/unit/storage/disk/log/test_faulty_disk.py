@@ -2,7 +2,7 @@
 
 The disk keeps an image of what a power cut would leave: within writes of the log, and after
 transactions of LMDB (`test_lmdb_crash_images.py` looks within those). Each image must hold what was
-acknowledged, with or without the batch under way. The next life begins on one of them.
+acknowledged, with or without the batch under way. The next run begins on one of them.
 """
 
 import errno
@@ -71,9 +71,9 @@ class FaultyDisk:
             if not fcntl.fcntl(file, fcntl.F_GETFL) & os.O_DSYNC:
                 return len(data)  # never flushed, so lost
             torn = self._image()[Path(f"/proc/self/fd/{file}").readlink().name]
-            share = rng.choice([0, 0.5, 0.9, 1])
+            fraction = rng.choice([0, 0.5, 0.9, 1])
             for at in range(0, len(data), SECTOR_BYTES):
-                if rng.random() < share:
+                if rng.random() < fraction:
                     sector = data[at : at + SECTOR_BYTES]
                     torn += rng.randbytes(max(offset + at - len(torn), 0))
                     torn[offset + at : offset + at + len(sector)] = sector

@@ -1,4 +1,4 @@
-"""The engine with its log: recovery, checkpoints that lag or fail, and room that runs out."""
+"""The engine with its log: recovery, checkpoints that lag or fail, and space that runs out."""
 
 import asyncio
 import logging
@@ -106,9 +106,9 @@ async def test_a_store_does_not_open_without_its_log(crashed, name):
 
 
 async def test_a_backup_has_a_log_that_was_opened_just_as_it_began(crashed, store, monkeypatch):
-    marks, read_position = [CheckpointPosition()], lmdb_copy.read_position
+    positions, read_position = [CheckpointPosition()], lmdb_copy.read_position
     monkeypatch.setattr(
-        lmdb_copy, "read_position", lambda env: (marks or [read_position(env)]).pop()
+        lmdb_copy, "read_position", lambda env: (positions or [read_position(env)]).pop()
     )
     with Snapshot(crashed, compact=False) as held:
         for name, content in {"data.mdb": b"".join(held.chunks()), **held.log}.items():
@@ -175,10 +175,10 @@ async def test_a_failed_checkpoint_ends_all_writing_and_loses_nothing(store, mon
     assert await numbers_in(store) == list(range(1 + told.count(None)))
 
 
-# -- room ----------------------------------------------------------------------------------------
+# -- space ---------------------------------------------------------------------------------------
 
 
-async def test_a_map_is_filled_to_its_end_and_deletes_make_room_again(store):
+async def test_a_map_is_filled_to_its_end_and_deletes_free_space_again(store):
     limits = LogLimits(bytes_max=2**18, keys_max=100)
     engine = LmdbEngine(store, map_bytes_max=2**23, log_limits=limits)
     await write(engine, [0])
@@ -213,12 +213,12 @@ async def test_a_log_that_no_longer_fits_is_read_and_deletes_let_it_in(store):
     assert await numbers_in(store) == list(range(40, 61))
 
 
-def test_the_first_delete_in_the_second_file_needs_no_room_on_the_disk(store):
-    mark, delete = CheckpointPosition(1, bytes(SALT_BYTES)), DeleteRow(OBJECTS, b"k")
-    create_log(store, mark.salt)
-    with closing(LogWriter(store, mark, sync=False)) as log:
+def test_the_first_delete_in_the_second_file_needs_no_space_on_the_disk(store):
+    position, delete = CheckpointPosition(1, bytes(SALT_BYTES)), DeleteRow(OBJECTS, b"k")
+    create_log(store, position.salt)
+    with closing(LogWriter(store, position, sync=False)) as log:
         log.append(encode_body([[PutRow(OBJECTS, b"k", b"v")]]))
         log.rotate()
         with files_of_at_most(min(file.stat().st_size for file in store.glob("log.*"))):
             log.append(encode_body([[delete]]), use_spare=True)
-    assert read_log(store, mark)[1].frames.batches == [[delete]]
+    assert read_log(store, position)[1].frames.batches == [[delete]]
