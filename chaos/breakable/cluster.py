@@ -211,8 +211,10 @@ class BreakableCluster:
             for node in named:
                 if node.pid is None:
                     await node.start()
-            for node in named:
-                await node.ready()
+            ready = (node.ready() for node in named)
+            for failure in await asyncio.gather(*ready, return_exceptions=True):
+                if failure is not None:
+                    raise failure
             return self._record(["start", nodes], await self._repaired(delivered))
 
     # -- members ---------------------------------------------------------------------------------
@@ -235,12 +237,16 @@ class BreakableCluster:
             return self._record(["add"], said)
 
     async def leave(self, nodes: str) -> str:
-        """Let nodes hand over their partitions and exit. Raises `Refused` if too few would stay."""
+        """Let nodes hand over their partitions and exit."""
         async with self._turn():
             names = [node.name for node in self._named(nodes)]
             self._require_whole()
             async with self._serving[0].client(_NOTICED_S_MAX) as client:
-                await client.commit_plan(str((await client.plan_changes({"leave": names}))["plan"]))
+                try:
+                    plan = await client.plan_changes({"leave": names})
+                except DynamoError as error:
+                    raise SettingError(f"{nodes} cannot leave: {error}") from error
+                await client.commit_plan(str(plan["plan"]))
             await self._moved()
             said = f"{','.join(names)} left, and {','.join(self.nodes)} now hold all partitions."
             return self._record(["leave", nodes], said)

@@ -72,22 +72,15 @@ class Situation(Struct, frozen=True, kw_only=True):
 
     def faults(self) -> list[str]:
         """Each fault in a few words."""
-        states = _grouped((node.state, name) for name, node in self.nodes.items())
+        down = _grouped((node.state, name) for name, node in self.nodes.items())
+        down.pop("serving", None)
         both = [(a, b) for a, b in self.cuts if (b, a) in self.cuts]
-        delays = _grouped((f"{delay_ms} ms", (a, b)) for a, b, delay_ms in self.delays)
+        slow = _grouped((f"{delay_ms} ms", (a, b)) for a, b, delay_ms in self.delays)
         return [
-            *(
-                f"{','.join(names)} {state}"
-                for state, names in states.items()
-                if state != "serving"
-            ),
+            *(f"{','.join(names)} {state}" for state, names in down.items()),
             *(f"{a} cut off from {b}" for a, b in _bundled(both)),
             *(f"{a} cannot send to {b}" for a, b in _bundled(set(self.cuts) - set(both))),
-            *(
-                f"{ms} between {a} and {b}"
-                for ms, ways in delays.items()
-                for a, b in _bundled(ways)
-            ),
+            *(f"{ms} between {a} and {b}" for ms in slow for a, b in _bundled(slow[ms])),
         ]
 
     def meaning(self, primaries: Sequence[Sequence[str]]) -> str:
