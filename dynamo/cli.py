@@ -134,7 +134,7 @@ def _examples(*lines: str) -> str:
     cls=Commands,
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=_examples(
-        "dynamo up",
+        "dynamo demo",
         "dynamo put fruit apple red",
         "dynamo get fruit apple",
         "curl http://127.0.0.1:8098/buckets/fruit/keys/apple",
@@ -144,8 +144,8 @@ def _examples(*lines: str) -> str:
 def main() -> None:
     """A key-value store with no leader, after Amazon's Dynamo, for Redis and Riak clients.
 
-    `dynamo up` starts a cluster on this machine, and `dynamo prepare` writes the files for one on
-    several. Most other commands use a running cluster, as do Redis clients and Riak's HTTP clients.
+    `dynamo demo` starts a cluster that you can split, and `dynamo up` a plain one. `dynamo prepare`
+    writes the files for a cluster on several machines. Most other commands use a running cluster.
     """
 
 

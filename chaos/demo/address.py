@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from chaos.errors import SettingError
+from dynamo.local_clusters import running_clusters
 
 _FILE: Final = "demo.url"
 
@@ -40,8 +41,8 @@ def find(data_dir: Path | None) -> str:
     Raises:
         SettingError: none runs, or several do.
     """
-    files = [data_dir / _FILE] if data_dir else [Path(_FILE), *Path().glob(f"*/{_FILE}")]
-    found = {url: file.resolve().parent for file in files if (url := _url_in(file))}
+    directories = [data_dir] if data_dir else running_clusters()
+    found = {url: path.resolve() for path in directories if (url := _url_in(path / _FILE))}
     if not found:
         raise SettingError(
             f"no demo runs in {data_dir or 'this directory'}; start `dynamo demo` in another"

@@ -8,7 +8,8 @@
     <!-- not run: REASON -->      a block of shell that no test can run
 
 Each page has a fresh cluster of its own, and its blocks are run in their order. They find the
-cluster's data in `dynamo-data`, as after `dynamo up`.
+cluster's data in `dynamo-data`, as after `dynamo up`. A page that types verbs gets `dynamo demo`
+instead, and shows standard error too, as a terminal does.
 """
 
 import asyncio
@@ -16,14 +17,14 @@ import os
 import re
 import signal
 import sys
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import NO_ROOT_CERTIFICATES, free_base_port
+from tests.cluster.harness import NO_ROOT_CERTIFICATES, dynamo, free_base_port
 
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
@@ -131,10 +132,18 @@ async def _run(trial: Trial, directory: Path, base_port: int) -> str:
     ],
 )
 async def test_commands_print_what_the_page_shows(page: Path, tmp_path: Path) -> None:
-    base_port = free_base_port(7)  # the recipes listen on ports above those of the nodes
+    base_port = free_base_port(8) + 1  # the demo's page is below the nodes, the recipes are above
     (tmp_path / "docs").symlink_to(ROOT / "docs")
-    async with LocalCluster(tmp_path / "dynamo-data", nodes=3, base_port=base_port):
-        for trial in _trials(page):
+    trials = _trials(page)
+    async with AsyncExitStack() as stack:
+        if any("dynamo demo " in trial.commands for trial in trials):
+            starting = dynamo("demo", "--base-port", base_port, through=("env", "-C", tmp_path))
+            await (await stack.enter_async_context(starting)).says("Ctrl-C", within_s=240)
+            trials = [trial._replace(commands=f"exec 2>&1\n{trial.commands}") for trial in trials]
+        else:
+            cluster = LocalCluster(tmp_path / "dynamo-data", nodes=3, base_port=base_port)
+            await stack.enter_async_context(cluster)
+        for trial in trials:
             printed = await _run(trial, tmp_path, base_port)
             assert trial.is_shown_by(printed), (
                 f"{trial.commands}prints\n{printed}and not\n{trial.shown}"
@@ -204,5 +213,5 @@ def test_readme_states_one_command_that_starts_a_cluster_and_one_that_tests() ->
         r"^<!-- test command -->\n```sh\n(.*?)^```\n", README.read_text(), re.M | re.S
     )
     assert tests.strip().endswith(".venv/bin/pytest -n 2")
-    starts = re.findall(r"^python3 -m venv .*dynamo up$", README.read_text(), re.M)
+    starts = re.findall(r"^python3 -m venv .*dynamo demo$", README.read_text(), re.M)
     assert len(starts) == 1
