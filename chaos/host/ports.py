@@ -17,18 +17,18 @@ from itertools import islice
 from typing import Final
 
 from chaos.errors import MeshError
-from dynamo.local.cluster import RPC_PORT_OFFSET
+from dynamo.local.cluster import REDIS_PORT_OFFSET, RPC_PORT_OFFSET
 
 HOST: Final = "127.0.0.1"
 
 _LINK_BLOCKS: Final = range(10_000, 18_000, 100)
-_NODE_BLOCKS: Final = range(18_000, 31_000, 50)
+_NODE_BLOCKS: Final = range(18_000, 30_000, 50)
 
 _LINK_BLOCKS_MAX: Final = 20
 """A cluster with all its links and probes takes about a hundred ports."""
 
-_NODE_BLOCKS_MAX: Final = 12
-"""A cluster takes two."""
+_NODE_BLOCKS_MAX: Final = 18
+"""A cluster takes three."""
 
 
 class _Reservations:
@@ -83,13 +83,14 @@ def free_ports(count: int, *, avoid: Collection[int] = ()) -> tuple[int, ...]:
 
 
 def free_base_port(nodes: int) -> int:
-    """A base port for a local cluster: its block, and the block for the peers above it, are free.
+    """A base port for a local cluster: its blocks for HTTP, peers and Redis are free.
 
     Raises:
         MeshError: there is none.
     """
+    offsets = 0, RPC_PORT_OFFSET, REDIS_PORT_OFFSET
     for base_port in random.sample(_NODE_BLOCKS, len(_NODE_BLOCKS)):
-        ports = [base_port + i + offset for i in range(nodes) for offset in (0, RPC_PORT_OFFSET)]
+        ports = [base_port + i + offset for i in range(nodes) for offset in offsets]
         blocks = {port - port % _NODE_BLOCKS.step for port in ports}
         if all(map(is_free, ports)) and all(map(_of_nodes.reserve, blocks)):
             return base_port
