@@ -1,6 +1,7 @@
 """Starts the lab, as `dynamo chaos` or `python -m chaos`."""
 
 import sys
+import warnings
 from collections.abc import Sequence
 
 import click
@@ -37,7 +38,9 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
         raise SystemExit(0)
 
     from chaos.cli import main
+    from dynamo.client.mistakes import StandInWarning
 
+    warnings.simplefilter("ignore", StandInWarning)  # the lab cuts primaries off on purpose
     main(arguments, prog_name=prog_name)
 
 
