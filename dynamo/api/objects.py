@@ -23,7 +23,6 @@ from dynamo.api.keys import KeyRequest, Keys, Work
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
 from dynamo.api.views import ObjectView, view_of
 from dynamo.core.buckets.properties import Properties, RequestOptions
-from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.bulk import BYTES_MAX
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_now, values_of
@@ -348,7 +347,6 @@ class Objects:
         """Delete the versions that `context` covers; without a context, those that a read finds."""
         properties = self._properties(key.bucket_type, key.bucket)
         terms = *properties.delete_quorums(asked), properties.conflicts
-        is_typed = bool(properties.datatype) or key.bucket_type == REDIS_TYPE
         if is_foreign(context, key):  # a tombstone would win in a bucket without siblings
             return DeleteResult(was_there=False, is_from_stand_ins=False)
         return await self._coordinator.delete(
@@ -358,7 +356,7 @@ class Objects:
             timeout_s=timeout_s,
             trace=trace,
             session=session,
-            is_typed=is_typed,
+            is_typed=bool(properties.datatype),
         )
 
     # -- bulk requests; an error that affects all keys is raised before any key is touched -----

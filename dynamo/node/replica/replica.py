@@ -41,23 +41,23 @@ LOG_EVERY = 1000
 """One in this many failures is logged, as a full disk fails thousands of writes per second."""
 
 
-class Promises(Protocol):
-    """Judges the reads with a ballot and the writes with a stamp. Gets and puts have neither."""
+class Conditions(Protocol):
+    """Judges the conditions that extensions send with reads and writes. Gets and puts have none."""
 
-    def admits(self, key: bytes, ballot: bytes) -> bool:
-        """Whether a read with this ballot may be answered now."""
+    def admits(self, key: bytes, condition: bytes, /) -> bool:
+        """Whether a read with this condition may be answered now."""
 
-    def check_write(self, key: bytes, stamp: bytes) -> None:
-        """Raise unless this replica may acknowledge a write with this stamp."""
+    def check_write(self, key: bytes, condition: bytes, /) -> None:
+        """Raise unless this replica may acknowledge a write with this condition."""
 
 
 class Replica(Part):
     """The copies of this node, and the hints that it keeps for others."""
 
     def __init__(
-        self, ctx: NodeContext, time: ClusterTime, stores: Stores, promises: Promises
+        self, ctx: NodeContext, time: ClusterTime, stores: Stores, conditions: Conditions
     ) -> None:
-        self._promises = promises
+        self._conditions = conditions
         self.fetcher = stores.objects.fetcher
         self.chunks = stores.objects.chunks
         self.space = stores.objects.space
@@ -107,7 +107,7 @@ class Replica(Part):
             HintsFull: there is no free space for the hint.
             NoRoom: there is no free space for the copy.
             NotReady: this node is leaving.
-            Outranked: the stamp is below a promise.
+            Outranked: its condition does not hold.
             Overloaded: too many writes wait for the disk.
             StorageError: the disk cannot be read.
         """
@@ -116,7 +116,7 @@ class Replica(Part):
             respond(self.outcome(error))
 
         self.check_takes_writes()
-        self.check_stamp(request.key, request.stamp)
+        self.check_condition(request.key, request.stamp)
         self._counters.vnode_puts += 1
         if request.stands_in_for:
             primary = _primary_of(request)
@@ -128,14 +128,14 @@ class Replica(Part):
             self.outcome(error)
             raise
 
-    def check_stamp(self, key: bytes, stamp: bytes) -> None:
-        """Refuse a stamped write that would break a promise."""
-        if stamp:
-            self._promises.check_write(key, stamp)
+    def check_condition(self, key: bytes, condition: bytes) -> None:
+        """Refuse a write whose condition does not hold."""
+        if condition:
+            self._conditions.check_write(key, condition)
 
-    def admits(self, key: bytes, ballot: bytes) -> bool:
-        """Whether this node's promises allow a read with this ballot; True without one."""
-        return not ballot or self._promises.admits(key, ballot)
+    def admits(self, key: bytes, condition: bytes) -> bool:
+        """Whether a read with this condition may be answered; True without one."""
+        return not condition or self._conditions.admits(key, condition)
 
     def check_free_space(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is space for a hint now.
@@ -175,7 +175,7 @@ class Replica(Part):
         Raises:
             BadRequest: the request is for hints of an invalid node id.
             Corrupted: the record is damaged.
-            Outranked: the ballot is below a promise.
+            Outranked: its condition does not hold.
             StorageError: the disk cannot be read.
         """
         if not self.admits(request.key, request.ballot):

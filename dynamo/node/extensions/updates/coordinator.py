@@ -4,6 +4,7 @@ import asyncio
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
+from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.codec import decode_clock, encode_siblings
 from dynamo.core.conflicts import is_live, visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
@@ -232,7 +233,7 @@ class DataTypeCoordinator(Coordinator):
 
         A data type is deleted by an update where that records more than a tombstone can: the counts
         that the delete has seen, that it wins over concurrent updates, or its stamp. `is_typed`
-        says that the bucket is for data types.
+        says that the bucket is for data types, as a Redis database always is.
 
         Raises:
             RequestError: as for `get` and `put`.
@@ -276,6 +277,7 @@ class DataTypeCoordinator(Coordinator):
         if wins:
             await self.update(key, update, read, write, **terms())
             return deleted
+        is_typed |= key.bucket_type == REDIS_TYPE
         is_strict = key[:2] in self._modes.strict
         if seen and (is_strict or (is_typed and keeps_resets(self._view, encoded, read, write))):
             try:
