@@ -429,3 +429,21 @@ def test_a_cache_keeps_a_key_whose_ttl_another_replica_has_removed():
         fill(world, "n1")
         await asyncio.sleep(5)
         assert await shown(world, "n1", kept) == [BODY]
+
+
+def test_an_expired_key_stays_while_a_majority_in_reach_does_not_answer(monkeypatch):
+    unanswered = []
+
+    async def ask_in_vain(_send, requests, _timeout_s):
+        unanswered.append(requests)
+        return {}
+
+    @story(NO_REPAIR)
+    async def _(world):
+        await put(world, "n1", key("plain"), ttl_s=1, w=3)
+        with monkeypatch.context() as patch:
+            patch.setattr("dynamo.node.extensions.space.evictor.call_all", ask_in_vain)
+            world.machines["n1"].disk.full = True
+            await until(lambda: len(unanswered) >= 2, within_s=20)
+            assert not world.counted()["expired_keys_replaced"]
+        await replaced(world)

@@ -1,0 +1,65 @@
+"""An update relies on no promise, replication or expiry that is not proven."""
+
+from types import SimpleNamespace
+from unittest.mock import patch
+
+import pytest
+
+from dynamo.api.databases import DATABASES
+from dynamo.core.codec import encode_value
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import AddInteger, Update
+from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.ids import Key, encode_key
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.siblings import EMPTY
+from dynamo.core.stamps import set_ballot, stamp_after
+from dynamo.errors import DeadlineExceeded, Outranked, QuorumError
+from dynamo.node.extensions.updates import ordered, updater
+from tests.unit.http.nodes import running
+
+KEY = Key(*DATABASES[0], b"k")
+QUORUMS = ReadQuorum(n=1, r=1, sloppy=False), WriteQuorum(n=1, w=1, sloppy=False)
+
+
+def increment(node):
+    add = Update((AddInteger(Kind.COUNTER, 1),))
+    return node.coordinator.update(KEY, add, *QUORUMS, timeout_s=5)
+
+
+async def test_a_coordinator_that_has_lost_its_promises_does_not_count_its_own_copy():
+    refilling = SimpleNamespace(is_over=False, may_lack=lambda _: True)
+    async with running() as node:
+        await increment(node)
+        with patch.object(node.terms.acceptor, "_refill", refilling), pytest.raises(QuorumError):
+            await increment(node)
+
+
+async def test_a_set_must_be_above_the_floor():
+    at, above = (stamp_after(b"", set_ballot(b"here", at_us), 1) for at_us in (7, 8))
+    async with running() as node:
+        node.stores.promises.promise({}, 7, lambda _: None)
+        node.terms.acceptor.check_write(encode_key(KEY), above)
+        with pytest.raises(Outranked):
+            node.terms.acceptor.check_write(encode_key(KEY), at)
+
+
+async def test_a_merging_write_that_arrives_after_the_write_back_needs_another():
+    value = encode_value(to_value(Version({}), 0))
+    replicated = EMPTY.write(b"a" * 8, value, {}, 0)
+    async with running() as node:
+        await ordered.await_ballot(node.terms, request := increment(node))
+        request.attempt.replicated_version = request.attempt.read_condition, replicated.clock()
+        assert ordered.stamping(node.terms, request, replicated)
+        with pytest.raises(ordered.Unreplicated):
+            ordered.stamping(node.terms, request, replicated.write(b"b" * 8, value, {}, 0))
+
+
+async def test_no_expiry_is_final_if_the_read_of_all_primaries_fails():
+    async with running() as node:
+        (request := increment(node)).attempt.settled_ms = 1000
+        await request.steps._updater.settle(request, request.deadline_s)
+        assert request.attempt.settled_ms == 1000
+        with patch.object(updater, "read_again", side_effect=DeadlineExceeded):
+            await request.steps._updater.settle(request, request.deadline_s)
+        assert request.attempt.settled_ms == 0
