@@ -57,14 +57,18 @@ class UnseenClients(FeatureClients):
     async def prepare(self):
         async def fill(api):
             everywhere = RequestOptions(pw="all"), 30.0
-            for key in self.keys:
+            for key in self.keys[len(self._contexts) :]:
                 if key[:2] == SETS:
                     await api.datatypes.change(key, Update((Add(Kind.SET, (FIRST,)),)), *everywhere)
                 else:
                     await api.objects.put(key, Value(body=FIRST), None, *everywhere)
                 self._contexts[key] = decode_context((await api.objects.get(key, *USUAL)).context)
 
-        await self.world.ask(self.world.names[0], fill)
+        async with asyncio.timeout(300):
+            while len(self._contexts) < len(self.keys):
+                with suppress(DynamoError):  # in a slow world, one of all replicas is often late
+                    await self.world.ask(self.world.names[0], fill)
+                await asyncio.sleep(0.1)
 
     async def run(self, until_s):
         def any_step():
