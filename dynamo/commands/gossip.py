@@ -45,7 +45,7 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
 
     Each node forms its opinions from its own heartbeats. Gossip spreads the changes of members,
     ring, buckets and users. Times are by each node's wall clock; "known" means that the node has
-    the change, but no record of when it came.
+    the change, but no record of when it came, and "?" that its records do not go back so far.
 
     To see both sides of a split, give a node of each. All nodes of a local cluster are asked
     anyway.
@@ -146,7 +146,7 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
         cells[origin] = "first" + _source_text(first)
         for node, one in later:
             cells[node] = _delay_text(one.learned_at_ms - first.learned_at_ms) + _source_text(one)
-        told = {node for node, one in reports.items() if one.digest}
+        told = {node for node, one in reports.items() if node in cells or _would_list(one, first)}
         row = [cells.get(node, "-" if node in told else "?") for node in columns]
         if not columns:
             slowest = f"{later[-1][0]} {cells[later[-1][0]]}" if later else ""
@@ -154,6 +154,12 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
         age = duration((reports[origin].now_ms - first.learned_at_ms) / 1000)
         table.add_row(printable(first.text), age, *row)
     return table
+
+
+def _would_list(report: Gossip, change: LearnedChange) -> bool:
+    """Whether a node's records go back to a change. A restart drops them, but not the change."""
+    oldest_ms = report.changes[0].learned_at_ms if report.changes else 0
+    return bool(report.digest) and oldest_ms <= change.learned_at_ms
 
 
 def _delay_text(delay_ms: int) -> str:

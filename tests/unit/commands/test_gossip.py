@@ -36,6 +36,15 @@ async def test_a_node_of_each_side_shows_a_whole_split(node):
     assert ["news", "8", "s", "+40", "ms", "first", "known", "-"] in shown
 
 
+async def test_a_node_whose_records_begin_later_is_not_said_to_lack_a_change(node):
+    restarted = report(2, {1, 2}, nodes=2, learned_ms=5000, digest="bb")
+    restarted["changes"][0] |= {"id": "02", "text": "restart"}
+    reaches(node, report(1, {1, 2}, nodes=2, learned_ms=1000), restarted)
+    shown = words(await run("gossip", node.url))
+    assert ["news", "8", "s", "first", "?"] in shown
+    assert ["restart", "4", "s", "-", "first"] in shown
+
+
 async def test_an_older_release_tells_its_opinions(node):
     knows(node, 2, n2={"opinion": "down"})
     assert ["n1", "believes", "up", "down"] in words(await run("gossip", node.url))
