@@ -15,12 +15,12 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from chaos.breakable import observations
 from chaos.breakable.situation import ShownNode, Situation, parse_groups
 from chaos.breakable.wiring import ADDED_MAX, wired
-from chaos.errors import ClusterError, ServerMissing, SettingError
+from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
 from chaos.host.ports import free_base_port
 from chaos.host.waiting import until
 from chaos.model import links
@@ -86,8 +86,8 @@ class BreakableCluster:
         self._local, self._mesh, self._no_toxiproxy = running
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self._stack.aclose()
+    async def __aexit__(self, *raised: Any) -> None:  # noqa: ANN401  passed on as it is
+        await self._stack.__aexit__(*raised)
 
     @property
     def nodes(self) -> Mapping[str, NodeProcess]:
@@ -113,6 +113,7 @@ class BreakableCluster:
 
     async def describe(self) -> str:
         """What is broken now and what that means, in a line."""
+        await self._require_proxies()
         situation = self.show()
         faults = "; ".join(situation.faults()) or "All nodes reach each other"
         if not self._serving:
@@ -282,11 +283,22 @@ class BreakableCluster:
         except TimeoutError:
             raise SettingError("earlier verbs are still under way; try again after them") from None
         try:
+            await self._require_proxies()
             # Commands such as `dynamo remove` change the members too.
             await self._local.drop(await ask_removed(self._serving))
             yield
         finally:
             self._lock.release()
+
+    async def _require_proxies(self) -> None:
+        try:
+            if self._mesh is not None:
+                await self._mesh.states()
+        except MeshError as error:
+            raise ServerMissing(
+                f"the network between the nodes has failed ({error}); stop the cluster and start it"
+                " again, which keeps its data"
+            ) from error
 
     def _record(self, words: Sequence[str], said: str) -> str:
         self.history.append((" ".join(["dynamo demo", *filter(None, words)]), said))

@@ -8,7 +8,7 @@ from typing import Final, cast
 
 from chaos.breakable.situation import Situation
 from dynamo.client.client import Client
-from dynamo.client.reports import members_of, parse_report
+from dynamo.client.reports import parse_report
 from dynamo.core.cluster.routing_table import decode_table
 from dynamo.core.reports.bucket_types import TypeList, TypeStatus
 from dynamo.core.reports.holdings import Hints
@@ -19,8 +19,8 @@ from dynamo.local.node_process import NodeProcess
 
 ASK_S_MAX: Final = 5.0
 
-LOAD_PREFIX: Final = "demo-"
-"""Buckets that begin with this hold generated load, whose conflicts are not reported."""
+LOAD_BUCKET: Final = "demo-load"
+"""Holds generated load, whose conflicts are not reported."""
 
 _SEARCH_S_MAX: Final = 5.0
 _NAMED_MAX: Final = 5
@@ -30,7 +30,8 @@ async def why_unnoticed(nodes: Iterable[NodeProcess], situation: Situation) -> s
     """An opinion of these nodes that does not fit the situation yet; "" if all do."""
     for node in nodes:
         async with node.client(ASK_S_MAX) as client:
-            up = {one.node for one in (await members_of(client)).members if one.opinion == "up"}
+            # A node reports a suspicion at once, but sends requests until it closes the connection.
+            up = {node.name, *cast("list[str]", (await client.stats())["connected_nodes"])}
         for other in situation.nodes:
             if situation.expects_up(node.name, other) not in (None, other in up):
                 return f"{node.name} believes that {other} is {'up' if other in up else 'down'}"
@@ -85,7 +86,7 @@ async def _keys_in_conflict(client: Client) -> AsyncIterator[str]:
             continue
         prefix = "" if listed.name == "default" else f"{listed.name}/"
         async for name in client.list_buckets(bucket_type=listed.name):
-            if name.startswith(LOAD_PREFIX):
+            if prefix + name == LOAD_BUCKET:
                 continue
             bucket = client.bucket(name, bucket_type=listed.name)
             keys = [key async for key in bucket.list_keys(sloppy_quorum=False)]

@@ -67,8 +67,11 @@ class Situation(Struct, frozen=True, kw_only=True):
         """Whether `source` comes to believe `target` up; None if their link is too slow to say."""
         if not self.reaches(source, target):
             return False
-        slow = [(a, b) for a, b, delay_ms in self.delays if delay_ms > _HARMLESS_DELAY_MS]
-        return None if (source, target) in slow else True
+        return None if (source, target) in self._too_slow else True
+
+    @property
+    def _too_slow(self) -> list[tuple[str, str]]:
+        return [(a, b) for a, b, delay_ms in self.delays if delay_ms > _HARMLESS_DELAY_MS]
 
     def faults(self) -> list[str]:
         """Each fault in a few words."""
@@ -85,6 +88,9 @@ class Situation(Struct, frozen=True, kw_only=True):
 
     def meaning(self, primaries: Sequence[Sequence[str]]) -> str:
         """Which nodes reach a majority quorum, given the primaries of each partition."""
+        if self._too_slow:
+            worst = Situation(nodes=self.nodes, cuts=[*self.cuts, *self._too_slow])
+            return f"Such slow links may act like cut ones. At worst: {worst.meaning(primaries)}"
         sloppy = [node for node in self.serving if self._percent(node, primaries, sloppy=True)]
         if not sloppy:
             return "No node reaches a quorum."

@@ -38,10 +38,10 @@ def _first_steps(demo: Demo) -> Iterator[str]:
     if missing := demo.cluster.show().no_toxiproxy:
         yield f"\nThe verbs split, cut and delay are missing. {missing}"
     if not left:
-        steps = ["demo add", "gossip"]
+        steps = ["demo add", f"gossip --node {names[0]}"]
     elif missing:
         put = f"put carts ann milk -w 1 --node {left[0]}"
-        steps = [f"demo kill {','.join(right)}", put, "hints", "demo start"]
+        steps = [f"demo kill {','.join(right)}", put, f"hints --node {left[0]}", "demo start"]
     else:
         steps = [
             f"demo split {','.join(left)} {','.join(right)}",
@@ -51,7 +51,7 @@ def _first_steps(demo: Demo) -> Iterator[str]:
             ),
             f"get carts ann --node {left[0]} --strict",
             "demo heal",
-            "get carts ann --clocks",
+            f"get carts ann --node {left[0]} --clocks",
         ]
     yield "\nTry this in a second terminal, in the same directory:"
     yield from (f"  {step}" for step in _activation())

@@ -1,5 +1,7 @@
 """`dynamo demo` as a process, with its verbs typed in the same directory."""
 
+import os
+import re
 import signal
 from contextlib import suppress
 from pathlib import Path
@@ -28,10 +30,11 @@ async def typed(line, status=0):
 
 
 def processes_of(directory):
-    found = []
+    found = {}
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with suppress(OSError):
-            found += [line for line in [path.read_bytes()] if bytes(directory) in line]
+            if bytes(directory) in (line := path.read_bytes()):
+                found[int(path.parent.name)] = line
     return found
 
 
@@ -53,10 +56,23 @@ async def test_no_process_outlives_the_demo(tmp_path_factory, number):
     assert "no demo runs" in await typed("demo heal", status=1)
 
 
+async def test_once_toxiproxy_has_died_the_verbs_say_so_and_the_demo_stops_cleanly(tmp_path):
+    async with demo() as running:
+        await running.says("Ctrl-C", within_s=240)
+        pid = next(pid for pid, line in processes_of(tmp_path).items() if b"-proxy-metrics" in line)
+        os.killpg(os.getpgid(pid), signal.SIGKILL)
+        for verb in ("show", "kill n1"):
+            assert "Toxiproxy" in await typed(f"demo {verb}", status=1)
+        assert await running.ends(signal.SIGINT) == 0
+        assert await running.errors() == ""
+
+
 async def test_without_toxiproxy_it_serves_and_says_which_verbs_are_missing(monkeypatch):
     monkeypatch.setenv("TOXIPROXY_BIN", "nowhere")
     async with demo() as running:
         await running.says(r"(?s)split, cut and delay are missing.*TOXIPROXY_BIN.*Ctrl-C")
+        # Another cluster may be on the default port, or in DYNAMO_NODES.
+        assert not re.findall(r"  dynamo (?!demo|.*--node).*", running.said)
         assert "TOXIPROXY_BIN" in await typed("demo split n1", status=1)
         await typed("demo kill n2")
         assert "cut off" not in await typed("demo show")

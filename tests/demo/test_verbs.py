@@ -59,6 +59,10 @@ async def test_each_verb_has_its_effect_when_it_returns(demo):
         await client.bucket("carts").put("ann", b"milk", w=3)  # its primaries are n2, n4 and n5
     assert "2 hints still wait" in await cluster.heal()
     assert "2 hints were delivered. No key is in conflict." in await cluster.start()
+    async with cluster.client() as client:
+        for bucket in 2 * ["demo-load", "demo-shop"]:
+            await client.bucket(bucket).put("k", b"blind")
+    assert "1 key is in conflict: demo-shop/k." in await cluster.heal()
 
     await cluster.add()
     await cluster.leave("n1")

@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from chaos.breakable.observations import LOAD_BUCKET
 from chaos.demo.page.score import Writes
 from chaos.model.modes import Mode
 from chaos.predictions.availability import READ, WRITE
@@ -19,7 +20,7 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, encode_key
 from dynamo.errors import DynamoError
 
-BUCKET: Final = "demo-load"
+BUCKET: Final = LOAD_BUCKET
 KEYS: Final = 64
 
 

@@ -30,6 +30,13 @@ def test_a_lone_node_is_not_said_to_have_a_quorum():
     assert "no quorum works at n1" in situation(links.isolate("n1", NODES)).meaning(PRIMARIES)
 
 
+@pytest.mark.parametrize(("delay_ms", "is_promised"), [(400, True), (3000, False)])
+def test_no_quorum_is_promised_over_links_that_are_too_slow(delay_ms, is_promised):
+    delays = [(*way[:2], delay_ms) for way in links.isolate("n1", NODES)]
+    slow = Situation(nodes=situation().nodes, delays=delays)
+    assert ("all keys at n1" in slow.meaning(PRIMARIES)) is is_promised
+
+
 def test_a_bridge_joins_two_sides_only_while_it_serves():
     ways = links.bridge(NODES[:2], "n3", NODES[3:])
     assert situation(ways).sides == [NODES]
