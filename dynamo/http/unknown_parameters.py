@@ -1,4 +1,4 @@
-"""Warns of query parameters that have no effect, such as `W=1`. Pure.
+"""Warns of query parameters that have no effect, such as `W=1` or `sloppy_quorum=no`. Pure.
 
 They are not refused, because programs send cache busters, and parameters that only Riak has.
 """
@@ -16,6 +16,9 @@ _NAME_CHARS_MAX: Final = 40
 _CACHED_CHARS_MAX: Final = 128
 
 _KNOWN: Final = frozenset(name for name, said in PARAMETERS.items() if said["in"] == "query")
+_FLAGS: Final = frozenset(
+    name for name in _KNOWN if PARAMETERS[name]["schema"].get("enum", [])[:2] == ["true", "false"]
+)
 
 
 def warnings_for(query: str, accepted: tuple[str, ...]) -> tuple[str, ...]:
@@ -24,9 +27,16 @@ def warnings_for(query: str, accepted: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _warnings(query: str, accepted: tuple[str, ...]) -> tuple[str, ...]:
-    own = _KNOWN.intersection(accepted)
-    others = [name[:_NAME_CHARS_MAX] for name in parse_query(query) if name and name not in own]
-    return tuple(filter(None, [_warning(name, own) for name in others[:_NAMES_MAX]]))
+    own, given = _KNOWN.intersection(accepted), parse_query(query)
+    others = [name[:_NAME_CHARS_MAX] for name in given if name and name not in own]
+    return (
+        *filter(None, [_warning(name, own) for name in others[:_NAMES_MAX]]),
+        *(
+            f"unknown-value: {name} should be true or false"
+            for name in sorted(own & _FLAGS)
+            if given.get(name, "default") not in ("true", "false", "default")
+        ),
+    )
 
 
 _warnings_cached = lru_cache(maxsize=256)(_warnings)

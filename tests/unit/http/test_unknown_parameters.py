@@ -10,6 +10,8 @@ K = "/buckets/b/keys/k"
     [
         ("W=1", "mean w?"),
         ("return_body=true", "mean returnbody?"),
+        ("sloppy_quorum=no", "sloppy_quorum should be true or false"),
+        ("returnbody=1", "returnbody should be true or false"),
         ("timeout_s=5", "mean timeout?"),
         ("_=1700000000", ": _ "),
         ("a%0D%0Ab%FF", "a%0D%0Ab"),
