@@ -5,8 +5,8 @@ from dynamo.core.reports.vitals import Counts
 from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.stats import Stats
-from tests.unit.http.nodes import running
 from tests.unit.http.talk import talking
+from tests.unit.resp.talk import front_end
 
 
 def test_a_disk_is_stalled_only_while_writes_wait_and_none_is_stored():
@@ -30,7 +30,7 @@ def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_
 
 
 async def test_every_metric_that_the_reports_read_by_name_exists():
-    async with running() as node, talking(node) as talk:
+    async with front_end() as redis, talking(node := redis.node) as talk:
         node.statistics.add(process_metrics())
         names = set()
         node.reports.recorder.read = lambda name: names.add(name) or 0
