@@ -8,7 +8,7 @@ from typing import Final, cast
 
 from chaos.breakable.situation import Situation
 from dynamo.client.client import Client
-from dynamo.client.reports import parse_report
+from dynamo.client.reports import members_of, parse_report
 from dynamo.core.cluster.routing_table import decode_table
 from dynamo.core.reports.bucket_types import TypeList, TypeStatus
 from dynamo.core.reports.holdings import Hints
@@ -30,8 +30,7 @@ async def why_unnoticed(nodes: Iterable[NodeProcess], situation: Situation) -> s
     """An opinion of these nodes that does not fit the situation yet; "" if all do."""
     for node in nodes:
         async with node.client(ASK_S_MAX) as client:
-            # A node reports a suspicion at once, but sends requests until it closes the connection.
-            up = {node.name, *cast("list[str]", (await client.stats())["connected_nodes"])}
+            up = {one.node for one in (await members_of(client)).members if one.opinion == "up"}
         for other in situation.nodes:
             if situation.expects_up(node.name, other) not in (None, other in up):
                 return f"{node.name} believes that {other} is {'up' if other in up else 'down'}"

@@ -88,3 +88,17 @@ def test_a_change_reaches_the_other_side_when_the_split_ends():
         assert (await heard("n3"))[1] == []  # what it reads from its disk is no news
 
     in_world(1, Options(), scenario)
+
+
+def test_a_node_is_reported_up_for_as_long_as_requests_are_sent_to_it():
+    async def scenario(world):
+        await world.start_all()
+        world.network.cut("n1", "n3", Cut.DROP)
+        node = world.node("n1")
+        async with asyncio.timeout(10):
+            while "n3" in node.view.reachable:
+                assert node.links.heartbeats.opinion("n3") == "up"
+                await asyncio.sleep(0.002)
+        assert node.links.heartbeats.opinion("n3") == "suspect"
+
+    in_world(1, Options(), scenario)

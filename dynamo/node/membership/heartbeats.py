@@ -132,7 +132,10 @@ class Heartbeats(Part):
         return self._detector.phi(node, self._clock_s()) if owes else 0.0
 
     def opinion(self, node: NodeId) -> Opinion:
-        """Whether this node considers `node` up, suspect or down."""
+        """Whether this node considers `node` up, suspect or down: up while it sends it requests."""
+        return Opinion.UP if node in self._view.reachable else self._judge(node)
+
+    def _judge(self, node: NodeId) -> Opinion:
         if node == self._view.me or node in self._idle_peers:
             return Opinion.UP
         opinion = self._detector.opinion(node, self._clock_s())
@@ -142,7 +145,7 @@ class Heartbeats(Part):
 
     def _update(self, node: NodeId) -> None:
         record = self._view.membership.get(node)
-        opinion = self.opinion(node)
+        opinion = self._judge(node)
         before = self._opinions.get(node)
         self._opinions[node] = opinion
         if opinion is Opinion.UP:
