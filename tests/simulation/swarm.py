@@ -6,7 +6,7 @@ hides what shows only where something is missing (Groce et al., "Swarm Testing",
 
 What a seed draws is in `plans`, what then happens and is judged in `trial`.
 
-    python -m tests.simulation.swarm --seconds 60 [--first-seed N]     fresh seeds, and figures
+    python -m tests.simulation.swarm --seconds 60 [--first-seed N]     fresh seeds, and counts
     python -m tests.simulation.swarm --seeds 2000 [--first-seed N]     the same, by number
     python -m tests.simulation.swarm --seed N                          digest of the trace of one
     python -m tests.simulation.swarm --seed N --trace                  all of it, bytes included

@@ -23,12 +23,16 @@ from dynamo.node.sync.partition_copier import CopyCursor
 from dynamo.storage.engine import Table
 from tests.planted import flush_bugs
 from tests.planted.replacing import replaced
-from tests.simulation import swarm
-from tests.simulation.features.flushes import unswept
+from tests.simulation.keys.clients import KeyClients
+from tests.simulation.keys.plans import KeyPlan
 from tests.simulation.outages.test_outages import REGIONS
 from tests.simulation.outages.trial import follow
 from tests.simulation.regions.globe import on_globe
+from tests.simulation.support import trial
+from tests.simulation.support.copies import unswept
 from tests.simulation.support.links import Cut
+from tests.simulation.support.nemesis import LINKS, Troubles
+from tests.simulation.support.plans import draw_for
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.trial import BAD_DISK_ERRORS
@@ -514,7 +518,10 @@ def test_a_planted_bug_fails_its_story(bug):
 
 
 def amid_faults(seed):
-    return swarm.run(seed, only="flushes")
+    plan = draw_for(seed, KeyClients)
+    keys = KeyPlan(mixes=["sadd smembers"] * 3, events=["flush", "listing"], event_pause_s=1.0)
+    troubles = Troubles(kinds=[*LINKS, "kill", "power", "freeze"], loser=plan.troubles.loser)
+    return trial.follow(seed, replace(plan, keys=keys, troubles=troubles))
 
 
 def across_regions(seed):
@@ -527,15 +534,15 @@ def across_regions(seed):
 def test_the_rules_hold_in_the_swarm(world, seed):
     result = world(seed)
     assert not result.violations, f"{result.trace}\n{result}"
-    assert result.seen["flushes answered"]
+    assert result.seen["ordering flush" if world is amid_faults else "flushes answered"]
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     ("bug", "world", "rules"),
     [
-        (flush_bugs.any_nodes_will_do, amid_faults, {"flushed", "kept"}),
-        (flush_bugs.no_second_attempt, amid_faults, {"flushed", "kept"}),
+        (flush_bugs.any_nodes_will_do, amid_faults, {"fresh", "linearizable"}),
+        (flush_bugs.no_second_attempt, amid_faults, {"fresh", "linearizable"}),
         (flush_bugs.regions_hear_later, across_regions, {"flushed", "kept"}),
         (flush_bugs.never_sweeps, across_regions, {"swept"}),
     ],

@@ -470,7 +470,7 @@ def test_a_set_goes_to_the_first_primary_unless_every_read_finds_it(r, forwarded
 
 
 def test_an_exec_does_not_run_after_its_watched_key_has_expired():
-    @story(level=4)
+    @story()
     async def _(world, first, *_):
         client = RedisSocket(world, first)
         await client.pipeline(("SET", "k", "mine", "PX", 500), ("WATCH", "k"))
@@ -479,7 +479,7 @@ def test_an_exec_does_not_run_after_its_watched_key_has_expired():
 
 
 def test_a_plain_object_that_replaces_a_stamp_raises_the_floor():
-    @story(level=4)
+    @story()
     async def _(world, first, *_):
         await say(world, first, "SET k stamped")
         await asyncio.sleep(0.1)

@@ -8,11 +8,13 @@ from pathlib import Path
 import pytest
 
 from tests.search import SEARCH
+from tests.simulation.keys.plans import EVENTS
 from tests.simulation.support.full_disks import FULL_IN_MOVE
-from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, TIME
+from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, RESTART, SHORT, TIME
 from tests.simulation.support.plans import draw
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE
 from tests.simulation.support.service import DEGRADED, HEALTHY
+from tests.simulation.support.sickness import SICKNESS
 from tests.simulation.support.trial import Result
 from tests.simulation.swarm import Campaign, has_outages, run
 
@@ -58,11 +60,11 @@ FEW_SEEDS = (0, 1, pytest.param(2, marks=pytest.mark.slow))
 
 FRESH_CPU_S = 300.0
 
-SHORT_SEEDS = (
-    *(26122979, 26122721, 26122962, 26122867, 26122783, 26122750),
-    *(6000012, 1999, 3591, 7464, 7845),
-)
-"""Quick ones that have come upon all of `SOMETIMES` together. Others follow if they miss any."""
+SHORT_SEEDS = (1136, 1816, 2393, 2917, 3474, 1197, 4885, 4689, 70003, 3068, 3237, 5152)
+"""Quick ones that have come upon most of `SOMETIMES` together. Others follow if they miss any.
+
+None draws what leads to the faults of `test_known_faults.py`.
+"""
 
 FURTHER_SEEDS_MAX = 100
 """Troubles apart, the rarest of these happens in one seed of eight."""
@@ -155,6 +157,14 @@ def test_data_is_lost_only_on_the_one_machine_that_may_lose_it() -> None:
 def test_redis_clients_work_beside_lost_disks_whose_loss_is_noticed() -> None:
     plans = [plan for plan in map(draw, range(1000, 1200)) if plan.has_losses]
     assert {plan.losses_are_noticed for plan in plans if plan.commands.styles} == {True}
+
+
+def test_seeds_draw_every_sickness_and_all_that_can_happen_to_a_key_in_one_world():
+    plans = [plan for plan in map(draw, range(1000, 1300)) if plan.keys]
+    assert {kind for plan in plans for kind in plan.troubles.kinds} >= {*SICKNESS, SHORT, RESTART}
+    assert any(plan.keys.events == [*EVENTS] and plan.reshapes.kinds for plan in plans)
+    assert any(plan.keys.evicts for plan in plans)
+    assert any(plan.troubles.link_bytes_per_s for plan in plans)
 
 
 def test_seeds_draw_every_change_of_the_members() -> None:

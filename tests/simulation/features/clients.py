@@ -15,7 +15,7 @@ class FeatureClients:
     """Clients of one feature, with the rules for what they are told.
 
     Attributes:
-        share: of the worlds with Redis clients that draw them. A world keeps at most two.
+        share: of the worlds with Redis clients that draw them.
         excused: errors that nodes may log because of them.
         keys: each `Key` whose replicas must become equal before `judge` is called.
         counts: what happened, by names that the swarm prints.
@@ -58,8 +58,8 @@ class FeatureClients:
 
     async def repeat(self, step, until_s, pause_s):
         """Take one step after the other, with pauses of that mean."""
-        while self.world.loop.time() < until_s:
-            await asyncio.sleep(self.rng.expovariate(1.0) * pause_s)
+        while self.world.loop.time() + (wait_s := self.rng.expovariate(1.0) * pause_s) < until_s:
+            await asyncio.sleep(wait_s)
             await step()
 
     def broken(self, rule, key, text):

@@ -3,11 +3,19 @@
 import asyncio
 import math
 from collections import Counter
+from itertools import dropwhile
 
 from dynamo.api.databases import DATABASES
 from dynamo.core.ids import Key
-from tests.simulation.ordering.operations import BITS_MAX, SEMANTICS, Invocation, as_numbers
-from tests.simulation.ordering.rules import SearchTooLong, broken_in_order
+from tests.simulation.ordering.operations import (
+    BITS_MAX,
+    ORDERED_READS,
+    POPS,
+    SEMANTICS,
+    Invocation,
+    as_numbers,
+)
+from tests.simulation.ordering.rules import SearchTooLong, broken_in_order, has_order, up_to
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.redis_clients import Error, RedisConnection
 
@@ -51,15 +59,21 @@ class JudgedKey:
     """The key.
 
     Attributes:
+        kinds: its mix. That of a collection begins with the command that adds members.
         first: its value before `history`.
+        flushes: of its database, which are part of its history too.
+        evicts_from_s: from then on it may be evicted.
         on_reply: is told each invocation, when it began by the loop's clock, and its error if any.
     """
 
     def __init__(self, world, database, name, mix, ttls_s, on_reply):
         self.key, self.kinds = Key(*DATABASES[database], name.encode()), mix.split()
         self.first, self.history, self.violations, self.counts = None, [], [], Counter()
-        self.on_reply = on_reply
-        self._world, self._database, self._name, self._ttls_s = world, database, name, ttls_s
+        self.on_reply, self.flushes, self.evicts_from_s = on_reply, [], math.inf
+        self.has_members = self.kinds[0] in ORDERED_READS
+        self.has_ttls = any("{ttl_ms}" in SEMANTICS[kind].lines for kind in self.kinds)
+        self._added = [(0,)]
+        self._world, self.database, self.name, self._ttls_s = world, database, name, ttls_s
         self._rng, self._bits, self._last_seen = world.rng(f"key {name}"), 0, None
 
     @property
@@ -76,7 +90,7 @@ class JudgedKey:
 
     async def _transaction(self, connection):
         """As redis-py's `transaction`: WATCH, read, and then write if the key has not changed."""
-        read = await self._invoke(connection, "get", before=[f"WATCH {self._name}"])
+        read = await self._invoke(connection, "get", before=[f"WATCH {self.name}"])
         if not read.is_acknowledged:
             return read
         await asyncio.sleep(self._rng.choice([0.0, 0.01, 0.3]))
@@ -88,38 +102,92 @@ class JudgedKey:
         return write
 
     async def _invoke(self, connection, kind, expected=None, before=()):
+        if kind in POPS.values():
+            expected = self._rng.choice([1, 1, 3])
+        elif "{named}" in SEMANTICS[kind].lines:
+            expected = self._rng.choice(self._added[-6:])[: 1 if kind == "lrem" else 12]
+        elif kind not in ("ifeq", "swap", "watch"):
+            expected = None
+        one = self.begin(connection.node, kind, expected)
+        replies = await connection.send(f"SELECT {self.database}", *before, *one.lines(self.name))
+        errors = [reply for reply in replies if isinstance(reply, Error)]
+        self.end(one, (errors or replies)[-1])
+        return one
+
+    def begin(self, node, kind, expected=None, members=0):
+        """Enter a command into the history. The caller sends it, and calls `end` or `withdraw`."""
         world, lines = self._world, SEMANTICS[kind].lines
-        one = Invocation(kind, world.true_s(), node=connection.node)
-        one.is_plain_read = kind in ("get", "hget") and self._database == PLAIN_READS
-        one.expected = expected if kind in ("ifeq", "swap", "watch") else None
+        one = Invocation(kind, world.true_s(), node=node, sent_s=world.loop.time())
+        one.is_plain_read = one.is_read and "EVAL" not in lines and self.database == PLAIN_READS
         one.ttl_s = self._rng.choice(self._ttls_s) if "{ttl_ms}" in lines else 0.0
-        if "{bit}" in lines and not one.is_read:
-            one.bit, self._bits = 1 << self._bits, self._bits + 1
+        one.expected = expected
+        if kind in ORDERED_READS or ("{bit}" in lines and not one.is_read):
+            one.bit = self._unused(members)
         self.history.append(one)
-        began_s = world.loop.time()
-        replies = await connection.send(f"SELECT {self._database}", *before, *one.lines(self._name))
-        error = next((reply for reply in reversed(replies) if isinstance(reply, Error)), None)
+        return one
+
+    def end(self, one, reply):
+        """Enter the reply of a command."""
+        error = reply if isinstance(reply, Error) else None
         if error:
             one.outcome = error.outcome
-        elif kind == "watch" and replies[-1] is None:
+            if not error.endswith(("TimeoutError", "ProcessDied")):
+                one.failed_s = self._world.true_s()
+        elif one.kind == "watch" and reply is None:
             one.outcome = Outcome.FAILED
         else:
             # What begins in the same instant of the virtual clock comes after it.
-            one.ended_s = math.nextafter(world.true_s(), one.began_s)
+            one.ended_s = math.nextafter(self._world.true_s(), one.began_s)
             one.outcome = Outcome.ACKNOWLEDGED
-            one.reply = as_numbers(replies[-1])
+            one.reply = self.value_in(reply) if one.shows_all else as_numbers(reply)
             self._last_seen = one.reply if one.is_read else one.bit or None
-            self.counts[f"ordering {kind}"] += 1
+            self.counts[f"ordering {one.kind}"] += 1
         self.counts[f"ordering {one.outcome.value}"] += 1
-        world.trace.note(f"{self._name}: {one} {error or ''}")
-        self.on_reply(one, began_s, error)
-        return one
+        self._world.trace.note(f"{self.name:.12} {one} {error or ''}")
+        self.on_reply(one, one.sent_s, error)
+
+    def withdraw(self, one):
+        """A command was answered without a place in the order, as a blocking pop that times out."""
+        self.history.remove(one)
+        self.on_reply(one, one.sent_s, None)
+
+    def observe(self, kind, began_s, reply):
+        """Enter what a reply has just told of the key, as a plain read."""
+        self.history.append(_plain_read(kind, began_s, self._world.true_s(), reply))
+
+    def _unused(self, members=0):
+        """A new bit, or new members."""
+        if not self.has_members:
+            self._bits += 1
+            return 1 << self._bits - 1
+        first, count = self._added[-1][-1] + 1, members or self._rng.choice([1, 1, 2, 12])
+        self._added.append(tuple(range(first, first + count)))
+        return self._added[-1]
+
+    def new_value(self, name):
+        """The lines that make another key of this type, and its value."""
+        kind = self.kinds[0] if self.has_members else "hset" if "hget" in self.kinds else "set"
+        one = Invocation(kind, 0, bit=self._unused())
+        return one.lines(name), one.applied_to(None, None)[0][0]
+
+    @property
+    def _ordered_read(self):
+        return ORDERED_READS.get(self.kinds[0], "hread" if "hget" in self.kinds else "read")
+
+    def whole_read(self, name):
+        """The lines that read a key of this type."""
+        return Invocation(self._ordered_read, 0).lines(name)
+
+    def value_in(self, reply):
+        """The model's value for the reply to a read of the whole key."""
+        if not self.has_members:
+            return as_numbers(reply)
+        return (tuple if self.kinds[0] in POPS else frozenset)(as_numbers(reply)) or None
 
     async def read_at_last(self):
         """The value by an ordered read, which must be answered now that all is well."""
-        kind = "hread" if "hget" in self.kinds else "read"
         for _ in range(LAST_READS_MAX):
-            read = await self.ask(self._rng.choice(self._world.names), kind)
+            read = await self.ask(self._rng.choice(self._world.names), self._ordered_read)
             if read.is_acknowledged:
                 return read.reply
             await asyncio.sleep(0.5)
@@ -129,14 +197,39 @@ class JudgedKey:
     def judge(self, error_s):
         """Apply the rules of a strict database."""
         try:
-            self.broken(broken_in_order(self.history, self.first, error_s))
+            self.broken(
+                broken_in_order(self._with_flushes(), self.first, error_s, self.evicts_from_s)
+            )
             self.counts["ordering histories judged"] += 1
         except SearchTooLong:
             self.counts["ordering histories without a verdict"] += 1
 
+    def may_show(self, kind, began_s, ended_s, reply, error_s):
+        """Whether a plain read may have had a reply. A history without an order allows any."""
+        *before, read = up_to(_plain_read(kind, began_s, ended_s, reply), self._with_flushes())
+        model = self.first, error_s, self.evicts_from_s
+        try:
+            return has_order([*before, read], *model) or not has_order(before, *model)
+        except SearchTooLong:
+            return True
+
+    def _with_flushes(self):
+        """Flushes that ended before the first command matter only beside an unknown one."""
+        first_s = min((one.began_s for one in self.history), default=0)
+        flushes = [one for one in self.flushes if one.outcome is not Outcome.FAILED]
+        flushes = dropwhile(lambda one: one.ended_s < first_s, flushes)
+        return sorted([*self.history, *flushes], key=lambda one: one.began_s)
+
     def broken(self, found):
         """Report violations, given as rules with their evidence."""
-        self.violations += [Violation(rule=rule, key=self._name, text=text) for rule, text in found]
+        self.violations += [
+            Violation(rule=rule, key=self.name[:12], text=text) for rule, text in found
+        ]
+
+
+def _plain_read(kind, began_s, ended_s, reply):
+    done = Outcome.ACKNOWLEDGED
+    return Invocation(kind, began_s, ended_s, reply=reply, outcome=done, is_plain_read=True)
 
 
 async def make_reads_linearizable(world):

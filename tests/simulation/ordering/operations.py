@@ -1,7 +1,8 @@
 """Redis commands on one key, and what each does when it runs alone.
 
 The key holds a number, as a string or in one field of a hash. Each command that writes brings a bit
-of its own, which it assigns or adds. So a value tells which commands have made it.
+of its own, which it assigns or adds. So a value tells which commands have made it. Or the key holds
+a list (a tuple), or a set, hash or sorted set (a frozenset), and each addition brings new members.
 """
 
 import enum
@@ -73,6 +74,59 @@ def _is_expected(old, expected):
     return old == expected
 
 
+def _members(run):
+    """`run` gives the new members and the reply. A collection without members is missing."""
+
+    def on_key(old, members, expected):
+        new, reply = run(old or (), members, expected)
+        return new or None, KEEP, reply
+
+    return on_key
+
+
+def _length(old, _bit, _expected):
+    return old, KEEP, len(old or ())
+
+
+def _exists(old, _bit, _expected):
+    return old, KEEP, int(old is not None)
+
+
+@_members
+def _insert(old, members, _expected):
+    return frozenset({*old, *members}), len({*members} - {*old})
+
+
+@_members
+def _remove(old, _members, named):
+    return type(old)(one for one in old if one not in named), len({*old} & {*named})
+
+
+@_members
+def _pop_lowest(old, *_):
+    return frozenset(sorted(old)[1:]), sorted(old)[:1] * 2
+
+
+class Dumped(NamedTuple):
+    """A key in a dump. `is_unrelated`: what the live key holds has surely begun independently."""
+
+    value: object
+    is_unrelated: bool
+
+    def restored(self, old):
+        """Each value that a restore may leave, with what it may report for that."""
+        if old in (None, self.value):
+            yield self.value, "restored"
+        elif isinstance(old, tuple) and {*old}.isdisjoint(self.value):
+            yield from ((both, "restored") for both in (old + self.value, self.value + old))
+        elif isinstance(old, frozenset) and old.isdisjoint(self.value):
+            yield old | self.value, "restored"
+        if old is not None:
+            yield old, "conflict"
+            if not self.is_unrelated:
+                yield old, "kept"
+
+
 _IF_EXPECTED = "if (redis.call('get', KEYS[1]) or 'None') ~= ARGV[2] then return 0 end "
 
 SEMANTICS = {
@@ -121,7 +175,57 @@ SEMANTICS = {
     "hsetnx": Semantics("HSETNX {key} f {bit}", _assign(_is_missing, done=1, refused=0)),
     "hincr": Semantics("HINCRBY {key} f {bit}", _add),
     "hdel": Semantics("HDEL {key} f", _delete),
+    "rpush": Semantics(
+        "RPUSH {key} {elements}", _members(lambda old, new, _: (old + new, len(old + new)))
+    ),
+    "lpush": Semantics(
+        "LPUSH {key} {elements}", _members(lambda old, new, _: (new[::-1] + old, len(old + new)))
+    ),
+    "lpop": Semantics(
+        "LPOP {key} {expected}", _members(lambda old, _, n: (old[n:], [*old[:n]] or None))
+    ),
+    "rpop": Semantics(
+        "RPOP {key} {expected}", _members(lambda old, _, n: (old[:-n], [*old[::-1][:n]] or None))
+    ),
+    "lrem": Semantics("LREM {key} 0 {named}", _remove),
+    "llen": Semantics("LLEN {key}", _length),
+    "lrange": Semantics("LRANGE {key} 0 -1", _read),
+    "lread": Semantics(_script("return redis.call('lrange', KEYS[1], 0, -1)"), _read),
+    "sadd": Semantics("SADD {key} {elements}", _insert),
+    "srem": Semantics("SREM {key} {named}", _remove),
+    "smembers": Semantics("SMEMBERS {key}", _read),
+    "sread": Semantics(_script("return redis.call('smembers', KEYS[1])"), _read),
+    "hmset": Semantics("HSET {key} {pairs}", _insert),
+    "hmdel": Semantics("HDEL {key} {named}", _remove),
+    "hlen": Semantics("HLEN {key}", _length),
+    "hkeys": Semantics("HKEYS {key}", _read),
+    "hmread": Semantics(_script("return redis.call('hkeys', KEYS[1])"), _read),
+    "zadd": Semantics("ZADD {key} {pairs}", _insert),
+    "zrem": Semantics("ZREM {key} {named}", _remove),
+    "zpopmin": Semantics("ZPOPMIN {key}", _pop_lowest),
+    "zrange": Semantics("ZRANGE {key} 0 -1", _read),
+    "zread": Semantics(_script("return redis.call('zrange', KEYS[1], 0, -1)"), _read),
+    # What the events of `keys/` are to one key. "take" is a rename whose new key was read.
+    "flush": Semantics("FLUSHDB", lambda *_: (None, CLEAR, "OK")),
+    "rename": Semantics("", lambda old, *_: (None, CLEAR, old and "OK")),
+    "take": Semantics("", lambda old, *_: (None, CLEAR, old)),
+    "replace": Semantics("", lambda _old, _bit, value: (value, CLEAR, "OK")),
+    "restore": Semantics("", Dumped.restored),
+    "exists": Semantics("", _exists),
+    "timeout": Semantics("", _exists),
 }
+
+ORDERED_READS = {
+    "rpush": "lread",
+    "lpush": "lread",
+    "sadd": "sread",
+    "hmset": "hmread",
+    "zadd": "zread",
+}
+"""Of a whole collection, by the command that adds to it."""
+
+POPS = {"rpush": "lpop", "lpush": "rpop"}
+REMOVALS = ("lpop", "rpop", "lrem", "srem", "hmdel", "zrem", "zpopmin")
 
 
 @dataclass(slots=True, eq=False)
@@ -129,21 +233,28 @@ class Invocation:
     """One command that a client has sent.
 
     Attributes:
-        bit: 0 if it brings none.
+        bit: or the members that it adds; 0 if it brings none.
+        expected: or whatever else it names: a count, members, a dump.
         ended_s: infinite unless it was acknowledged.
         is_plain_read: it has only the weaker promise of GET.
+        sent_s: `began_s` by the loop's clock.
+        failed_s: when its node answered with an error.
+        pipeline: the same for equal commands that were sent in one.
     """
 
     kind: str
     began_s: float
     ended_s: float = math.inf
-    bit: int = 0
-    expected: int | None = None
+    bit: int | tuple = 0
+    expected: object = None
     ttl_s: float = 0.0
     reply: object = None
     outcome: Outcome = Outcome.UNKNOWN
     node: str = ""
     is_plain_read: bool = False
+    sent_s: float = 0.0
+    failed_s: float = math.inf
+    pipeline: object = None
 
     @property
     def is_acknowledged(self):
@@ -151,25 +262,46 @@ class Invocation:
 
     @property
     def is_read(self):
+        return SEMANTICS[self.kind].run in (_read, _length, _exists)
+
+    @property
+    def shows_all(self):
         return SEMANTICS[self.kind].run is _read
 
-    def lines(self, key):
-        ttl_ms, lines = round(1000 * self.ttl_s), SEMANTICS[self.kind].lines
-        return lines.format(key=key, bit=self.bit, expected=self.expected, ttl_ms=ttl_ms).split(
-            "; "
+    @property
+    def family(self):
+        """Each has its own share of requests that must be answered."""
+        if self.kind in ("flush", "rename", "replace", "restore"):
+            return self.kind
+        return "read" if self.is_read else "removal" if self.kind in REMOVALS else "update"
+
+    def lines(self, key, member_bytes=0):
+        added, named = (one if type(one) is tuple else () for one in (self.bit, self.expected))
+        padded = {member: str(member).ljust(member_bytes, ".") for member in added}
+        text = SEMANTICS[self.kind].lines.format(
+            key=key,
+            bit=self.bit,
+            expected=self.expected,
+            ttl_ms=round(1000 * self.ttl_s),
+            elements=" ".join(padded.values()),
+            pairs=" ".join(f"{member} {text}" for member, text in padded.items()),
+            named=" ".join(map(str, named)),
         )
+        return text.split("; ")
 
     def applied_to(self, value, expiring):
-        """The next value, the invocation whose TTL it has, and the reply."""
+        """Each possible next value, with the invocation whose TTL it has, and the reply."""
+        if self.kind == "restore":
+            return [(new, None, reply) for new, reply in self.expected.restored(value)]
         new, effect, reply = SEMANTICS[self.kind].run(value, self.bit, self.expected)
         if self.kind == "persist":
             reply = int(expiring is not None)
         if new is None or effect is CLEAR:
-            return new, None, reply
-        return new, self if effect is SET else expiring, reply
+            return [(new, None, reply)]
+        return [(new, self if effect is SET else expiring, reply)]
 
     def __str__(self):
-        words = [self.kind, self.bit, self.expected and f"if {self.expected}"]
+        words = [self.kind, self.bit, self.expected and f"with {self.expected}"]
         words.append(self.ttl_s and f"for {self.ttl_s} s")
         answer = self.reply if self.is_acknowledged else self.outcome.name.lower()
         text = " ".join(str(word) for word in words if word)
@@ -177,7 +309,8 @@ class Invocation:
 
 
 def as_numbers(reply):
-    """A reply with numbers in the place of their digits."""
+    """A reply with numbers in the place of their digits and padding."""
     if isinstance(reply, list):
         return [as_numbers(one) for one in reply]
-    return int(reply) if isinstance(reply, str) and reply.isdigit() else reply
+    digits = reply.partition("..")[0] if isinstance(reply, str) else ""
+    return int(digits) if digits.isdigit() else reply

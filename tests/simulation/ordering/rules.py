@@ -2,7 +2,8 @@
 
 linearizable  One order of the commands explains every reply. An acknowledged command has its place
               between its request and its reply; one with an unknown outcome at any later time, or
-              nowhere. A value expires once, and when its TTL says so.
+              nowhere. A value expires once, and when its TTL says so. A flush, a rename and a
+              restore have one place too. A later DEL or flush can rule an unknown outcome out.
 fresh         A plain GET shows what such an order gives after all commands that were acknowledged
               before it began. Each GET may have an order of its own, so it may show a write that
               is not acknowledged, and the next GET the older value.
@@ -13,46 +14,60 @@ lost          Only a SET that is concurrent or later replaces an acknowledged wr
 definite      No refused write has an effect, and none has two.
 winners       At most one SET NX succeeds.
 
-The search is Wing and Gong's ("Testing and Verifying Concurrent Objects", 1993), with a memory of
-what was tried. That of the lab relies on shortcuts that only hold for reads and assignments.
+The search is the lab's, with the model of `operations.py`.
 """
 
 import math
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
+from chaos.checkers.order_search import OrderSearch
 from tests.simulation.support.checks import Outcome
 
-POSITIONS_MAX = 200_000
+STEPS_MAX = 200_000
 
 
 class SearchTooLong(Exception):
     """Too many commands overlap, or have unknown outcomes."""
 
 
-def broken_in_order(history, first, error_s):
+def broken_in_order(history, first, error_s, evicts_from_s=math.inf):
     """Each rule of a strict database that is broken, with the evidence.
 
     Args:
         history: the invocations, as they began.
         first: the value before them, which has no TTL.
         error_s: how wrong the cluster's time may be.
+        evicts_from_s: from then on the value may vanish at any time.
 
     Raises:
         SearchTooLong: there is no verdict.
     """
+    explains = partial(has_order, first=first, error_s=error_s, evicts_from_s=evicts_from_s)
     ordered = [one for one in history if not one.is_plain_read]
-    if not _has_order(ordered, first, error_s):
+    if not explains(ordered):
         ends_s = sorted(one.ended_s for one in ordered)
         prefixes = (_as_known(ordered, at_s, at_s) for at_s in ends_s)
-        shortest = next(some for some in prefixes if not _has_order(some, first, error_s))
-        yield "linearizable", _listed(f"from {first}, no order explains", shortest)
+        with suppress(SearchTooLong):
+            ordered = next(some for some in prefixes if not explains(some))
+        yield "linearizable", _listed(f"from {first}, no order explains", ordered)
         return
     for read in history:
-        if read.is_plain_read and read.is_acknowledged:
-            known = [*_as_known(ordered, read.began_s, read.ended_s), read]
-            if not _has_order(known, first, error_s):
-                yield "fresh", _listed(f"from {first}, no order explains the last of", known)
-                return
+        if (
+            read.is_plain_read
+            and read.is_acknowledged
+            and not explains(known := up_to(read, history))
+        ):
+            rule = "asleep" if read.kind == "timeout" else "fresh"
+            yield rule, _listed(f"from {first}, no order explains the last of", known)
+            return
+
+
+def up_to(read, history):
+    """What must have an order if a plain read is right."""
+    ordered = [one for one in history if not one.is_plain_read]
+    return [*_as_known(ordered, read.began_s, read.ended_s), read]
 
 
 def broken_in_merging(history, last):
@@ -88,37 +103,53 @@ def _as_known(history, ended_by_s, began_by_s):
     ]
 
 
-def _has_order(history, first, error_s):
-    certain = sorted((one for one in history if one.is_acknowledged), key=lambda one: one.ended_s)
-    unknown = [one for one in history if one.outcome is Outcome.UNKNOWN and not one.is_read]
-    tried = set()
+def has_order(history, first, error_s, evicts_from_s):
+    """Whether one order explains all replies. Arguments and errors as for `broken_in_order`."""
+    found = _KeySearch(history, first, error_s, evicts_from_s).run(STEPS_MAX)
+    if found is None:
+        raise SearchTooLong
+    return found.complete
 
-    def search(left, optional, value, expiring):
-        if not left:
-            return True
-        if (position := (left, optional, value, expiring)) in tried:
-            return False
-        tried.add(position)
-        if len(tried) > POSITIONS_MAX:
-            raise SearchTooLong
-        next_by_s, expired_by_s = left[0].ended_s, math.inf
+
+class _KeySearch(OrderSearch):
+    """The state is the value, and the invocation whose TTL it has."""
+
+    def __init__(self, history, first, error_s, evicts_from_s):
+        unknown = [one for one in history if one.outcome is Outcome.UNKNOWN and not one.is_read]
+        certain = [one for one in history if one.is_acknowledged]
+        super().__init__(certain + unknown, (first, None), lambda one: (one.began_s, one.ended_s))
+        self._error_s, self._evicts_from_s = error_s, evicts_from_s
+        # These need no coordinator, so they can outlast a DEL, with all that has built on them.
+        is_ordered = not any(one.kind in ("set", "setex", "replace", "restore") for one in unknown)
+        self._ruled_out_by = {
+            one: sum(
+                1 << number
+                for number, later in enumerate(certain)
+                if later.began_s > one.failed_s
+                and later.kind == ("flush" if one.kind == "flush" else "del")
+            )
+            for one in unknown
+            if is_ordered or one.kind == "flush"
+        }
+
+    def moves(self, state, ready):
+        (value, expiring), pipelines = state, set()
+        ready.sort(key=lambda number: self.calls[number].ended_s)
+        vanishes_from_s, expired_by_s = self._evicts_from_s, math.inf
         if expiring:
-            expired_by_s = expiring.ended_s + expiring.ttl_s + error_s
-        for one in (*left, *optional):
-            if one.began_s > next_by_s or one.began_s > expired_by_s:
+            vanishes_from_s = min(
+                vanishes_from_s, expiring.began_s + expiring.ttl_s - self._error_s
+            )
+            expired_by_s = expiring.ended_s + expiring.ttl_s + self._error_s
+        for number in ready:
+            one = self.calls[number]
+            if one.began_s > expired_by_s or self.placed & self._ruled_out_by.get(one, 0):
                 continue
-            *after, reply = one.applied_to(value, expiring)
-            if not one.is_acknowledged:
-                if after != [value, expiring] and search(left, _without(optional, one), *after):
-                    return True
-            elif reply == one.reply and search(_without(left, one), optional, *after):
-                return True
-        may_expire = expiring and expiring.began_s + expiring.ttl_s - error_s <= next_by_s
-        return bool(may_expire) and search(left, optional, None, None)
-
-    return search(tuple(certain), tuple(unknown), first, None)
-
-
-def _without(some, one):
-    at = some.index(one)
-    return some[:at] + some[at + 1 :]
+            if one.pipeline and (one.pipeline, one.outcome) in pipelines:
+                continue
+            pipelines.add((one.pipeline, one.outcome))
+            for new, new_expiring, reply in one.applied_to(value, expiring):
+                if reply == one.reply if one.is_acknowledged else (new, new_expiring) != state:
+                    yield [number], (new, new_expiring)
+        if value is not None and vanishes_from_s <= self.calls[ready[0]].ended_s:
+            yield [], (None, None)

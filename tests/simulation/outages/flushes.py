@@ -1,18 +1,53 @@
-"""A database that all sites write and flush, by the rules of `features/flushes.py`.
+"""A database that all sites write and flush.
+
+flushed    nothing shows a write that was answered before an answered flush began
+kept       an answered write shows, unless a flush may have followed it
+swept      in the end no disk has a key of a past generation
 
 It is flushed as over HTTP, which refuses while a region is missing.
 """
 
 import asyncio
+import math
+from dataclasses import dataclass
 
 from dynamo.api.databases import DATABASES
 from dynamo.errors import DynamoError
-from tests.simulation.features.flushes import DATABASE, Attempt, FlushHistory, unswept
 from tests.simulation.outages.application import Application
+from tests.simulation.support.copies import unswept
 from tests.simulation.support.process import ProcessDied
 
+DATABASE = 6
 SELECT = f"SELECT {DATABASE}"
 SWEPT_S = 5.0
+
+
+@dataclass(slots=True, eq=False)
+class Attempt:
+    """A request that may have had an effect. `ended_s` is when its client heard anything."""
+
+    began_s: float
+    ended_s: float = math.inf
+    answered_s: float = math.inf
+
+
+class FlushHistory:
+    """What clients were told, and what a read may show therefore."""
+
+    def __init__(self):
+        self.flushes = []
+
+    def is_flushed(self, write, read_began_s):
+        """Whether a read must not show a write."""
+        return any(
+            write.answered_s < one.began_s and one.answered_s < read_began_s for one in self.flushes
+        )
+
+    def may_be_flushed(self, write):
+        """Whether any flush so far may have taken effect after a write."""
+        done = [one for one in self.flushes if one.answered_s < write.began_s]
+        settled_s = max((one.began_s for one in done), default=-math.inf)
+        return any(one not in done and one.ended_s >= settled_s for one in self.flushes)
 
 
 class Flushes(Application):

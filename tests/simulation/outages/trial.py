@@ -1,6 +1,6 @@
 """One world of long outages, with or without regions, from its birth to the judgement.
 
-Applications work through the Redis door while `Outages` go on. Then regions wait for each other,
+Applications work through the Redis port while `Outages` go on. Then regions wait for each other,
 or the replicas of a single cluster become equal, and each application applies its rules. They know
 what clients were told and what the manual promises, and nothing of how the store works.
 """
@@ -12,10 +12,10 @@ from itertools import permutations
 
 from dynamo.api.databases import DATABASES
 from dynamo.errors import DynamoError
-from tests.simulation.features.flushes import DATABASE as FLUSHED
 from tests.simulation.outages.caches import Cache
 from tests.simulation.outages.counters import Counters
 from tests.simulation.outages.deliveries import Deliveries
+from tests.simulation.outages.flushes import DATABASE as FLUSHED
 from tests.simulation.outages.flushes import Flushes
 from tests.simulation.outages.history import History
 from tests.simulation.outages.limiters import Claims, Limiter

@@ -2,12 +2,13 @@
 
 import asyncio
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
 from tests.planted import list_bugs
-from tests.simulation.features.lists import ListClients
+from tests.simulation.keys.clients import KeyClients
+from tests.simulation.keys.plans import QUEUES, KeyPlan
+from tests.simulation.support.plans import draw_steady
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.test_promises import THREE, cut_off
@@ -15,6 +16,7 @@ from tests.simulation.test_promises import THREE, cut_off
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 SLOW_DISKS = replace(THREE, nodes=4, commit_s=(0.001, 0.09))
+WORKERS = KeyPlan(mixes=QUEUES[:2], pause_s=2.0, has_workers=True)
 SEEDS_MAX = 20
 
 
@@ -22,7 +24,7 @@ def broken_rules(seed, has_cuts):
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(SETTLED_S)
-        clients = ListClients(world, SimpleNamespace(options=SLOW_DISKS))
+        clients = KeyClients(world, replace(draw_steady(0), options=SLOW_DISKS, keys=WORKERS))
         working = asyncio.create_task(clients.run(world.loop.time() + 15))
         while has_cuts and not working.done():
             cut_off(world, [clients.rng.choice(world.names)])
@@ -40,8 +42,8 @@ def broken_rules(seed, has_cuts):
 @pytest.mark.parametrize(
     ("bug", "rule", "has_cuts"),
     [
-        (list_bugs.the_last_pop_stores_nothing, "popped twice", False),
-        (list_bugs.all_pushes_go_to_the_end, "out of turn", False),
+        (list_bugs.the_last_pop_stores_nothing, "linearizable", False),
+        (list_bugs.all_pushes_go_to_the_end, "linearizable", False),
         pytest.param(
             list_bugs.pops_go_on_for_clients_that_have_gone,
             "gone",
@@ -50,7 +52,7 @@ def broken_rules(seed, has_cuts):
         ),
         (list_bugs.waiters_are_not_woken, "asleep", False),
         pytest.param(
-            list_bugs.failed_pops_had_no_effect, "lost job", True, marks=pytest.mark.thorough
+            list_bugs.failed_pops_had_no_effect, "linearizable", True, marks=pytest.mark.thorough
         ),
         pytest.param(
             list_bugs.pushes_run_beside_earlier_commands,

@@ -169,7 +169,7 @@ def test_a_blocking_pop_whose_reply_is_lost_takes_no_second_job():
 
     with replaced(Peers, "send", losing_one_reply):
 
-        @story(level=4)
+        @story()
         async def _(world, first, second, _third):
             await say(world, first, "RPUSH k one two")
             assert str(await say(world, second, "BLPOP k 5")).startswith("ERR outcome unknown")

@@ -51,7 +51,7 @@ async def other_cluster(world, keys=()):
     other = World(world.loop, world.rng("other cluster").getrandbits(32), world.options)
     await other.start_all()
     for key in keys:
-        with contextlib.suppress(DynamoError):  # in some worlds there is little room
+        with contextlib.suppress(DynamoError):  # in some worlds there is little space
             await put(other, "n1", key, STRANGER, WriteQuorum(n=3, w=1))
     await asyncio.sleep(1)
     for name in other.names:

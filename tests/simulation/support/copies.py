@@ -7,6 +7,8 @@ from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.merkle import digest_of
 from dynamo.node.node import Node
+from dynamo.storage.engine import Table
+from dynamo.storage.records import PARTITION_BYTES
 from tests.simulation.support.world import World
 
 Held = tuple[bytes | None, dict[NodeId, bytes]]
@@ -77,6 +79,18 @@ def tombstones(world: World, keys: Iterable[Key]) -> list[str]:
         key.key.decode()
         for key in keys
         if any(copy and is_dead(copy, 0) for copy, _ in held(world, key).values())
+    ]
+
+
+def unswept(world):
+    """The nodes that have keys of past generations on their disks."""
+    return [
+        node.view.me
+        for node in world.running()
+        if not all(
+            node.view.generations.is_current(place[PARTITION_BYTES:])
+            for place in node.stores.engine.keys(Table.OBJECTS, b"", None, 10**6)
+        )
     ]
 
 

@@ -1,4 +1,4 @@
-"""Disks that fill up while partitions move: some or all of them, at any stage of the move."""
+"""Disks that fill up: some or all of them, at any time or at any stage of a move."""
 
 import asyncio
 
@@ -23,15 +23,24 @@ async def fill_in_move(world, rng, lasts_s):
         )
     except TimeoutError:
         return False
+    world.trace.note(f"a move is {stage}")
+    return await run_short(world, rng, lasts_s, free_share=0)
+
+
+async def run_short(world, rng, lasts_s, free_share=None):
+    """Leave some disks little or no free space for a while. They keep their reserves."""
     names = rng.sample(world.names, rng.randint(1, len(world.names)))
-    world.trace.note(f"the disks of {' '.join(names)} fill up when a move is {stage}")
+    free_share = rng.choice([0, 0.25]) if free_share is None else free_share
+    world.trace.note(f"the disks of {' '.join(names)} can grow by {free_share:.0%}")
+    world.note_lack_of_space()
     disks = [world.machines[name].disk for name in names]
-    for disk in disks:  # what a node drops makes room again
-        disk.bytes_max = disk.held_bytes + rng.choice([0, 0, 300])
+    for disk in disks:  # what a node drops frees space
+        disk.bytes_max = int(disk.held_bytes * (1 + free_share)) + rng.choice([0, 0, 300])
     for name in names:
-        world.machines[name].changed_s = world.loop.time() + 2 * lasts_s
+        machine = world.machines[name]
+        machine.changed_s = max(machine.changed_s, world.loop.time() + 2 * lasts_s)
     await asyncio.sleep(2 * lasts_s)
-    world.trace.note(f"the disks of {' '.join(names)} have room")
+    world.trace.note(f"the disks of {' '.join(names)} have free space")
     for disk in disks:
         disk.bytes_max = Disk().bytes_max
     return True

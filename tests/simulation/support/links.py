@@ -52,7 +52,7 @@ class Bottleneck:
 
     def __init__(self, loop: VirtualLoop, bytes_per_s: float) -> None:
         self._loop = loop
-        self._bytes_per_s = bytes_per_s
+        self.bytes_per_s = bytes_per_s
         self._waiting: dict[object, deque[tuple[int, Callable[[], None]]]] = {}
         self._is_busy = False
 
@@ -74,7 +74,7 @@ class Bottleneck:
             size_bytes, on_sent = packets.popleft()
             if packets:
                 self._waiting[connection] = packets
-            takes_s = size_bytes / self._bytes_per_s
+            takes_s = size_bytes / self.bytes_per_s
             self._loop.call_later(takes_s, self._next, on_sent, context=Context())
 
 

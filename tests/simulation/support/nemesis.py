@@ -6,7 +6,9 @@ of the same link), which is nothing that could not happen.
     links       cut, isolate, split, bridge, ring, swizzle, flap, reset
     machines    kill, power, freeze, clock
     time        one clock, suspend: most clocks stay right, so the true time can be judged
-    disks       full, flush, full in move
+    disks       full, flush, full in move, short
+    sickness    hang, crawl, slow: of the disk or network of a machine that stays up
+    planned     restart: a graceful one, which is no fault
     losses      wipe, tail, rot: what was durable is gone; on one machine of a world at most
 
 The shapes of cuts are Jepsen's; "swizzle" is FoundationDB's: links stop one by one and come back
@@ -14,6 +16,7 @@ one by one in another order, which finds what no clean cut does.
 """
 
 import asyncio
+import math
 import random
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
@@ -23,9 +26,10 @@ from functools import partial
 from dynamo.core.ids import NodeId
 from dynamo.storage.engine import Table
 from dynamo.storage.memory_engine import Fault
-from tests.simulation.support.full_disks import FULL_IN_MOVE, fill_in_move
+from tests.simulation.support.full_disks import FULL_IN_MOVE, fill_in_move, run_short
 from tests.simulation.support.links import Cut
 from tests.simulation.support.process import ProcessDied
+from tests.simulation.support.sickness import SICKNESS, fall_sick
 from tests.simulation.support.world import SUPERVISED_S, Machine, World
 
 CLOCK_JUMP_MS_MAX = 60_000
@@ -35,10 +39,14 @@ MACHINES = ("kill", "power", "freeze", "clock")
 TIME = ("one clock", "suspend")
 DISKS = ("full", "flush")
 LOSSES = ("wipe", "tail", "rot")
+SHORT, RESTART = "short", "restart"
 
 
 ROTTING = (Table.OBJECTS, Table.TREES, Table.HINTS, Table.HINT_ORDER, Table.TOMBSTONES)
 """Where records rot. What is in `META` is written anew at every start or change."""
+
+DRAINED_S = 0.5
+"""For the requests of its own clients, before a node stops."""
 
 LIE_S_MAX = 4.0
 """A disk that goes back by more than a tombstone takes to be collected brings the value back."""
@@ -54,6 +62,7 @@ class Troubles:
         lasts_s: mean duration.
         kinds: what happens; one that is named twice is twice as likely.
         loser: the one machine that may lose what is on its disk; who draws `LOSSES` names it.
+        link_bytes_per_s: if not 0, the rate of each link. A copy can then outlast a request.
     """
 
     at_once: int = 2
@@ -61,6 +70,7 @@ class Troubles:
     lasts_s: float = 2.0
     kinds: Sequence[str] = LINKS + MACHINES
     loser: NodeId | None = None
+    link_bytes_per_s: float = 0.0
 
 
 Links = Sequence[tuple[NodeId, NodeId]]
@@ -95,6 +105,9 @@ class Nemesis:
             "suspend": self._suspend,
             "full": self._fill_disk,
             FULL_IN_MOVE: partial(fill_in_move, world),
+            SHORT: partial(run_short, world),
+            **{kind: partial(fall_sick, world, kind) for kind in SICKNESS},
+            RESTART: self._restart,
             "flush": self._fail_flush,
             "wipe": self._wipe,
             "tail": self._lose_tail,
@@ -105,6 +118,8 @@ class Nemesis:
         """Make trouble until then; what has begun is undone."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._supervise(until_s))
+            if self._troubles.link_bytes_per_s:
+                group.create_task(self._limit_rates(until_s))
             for number in range(self._troubles.at_once):
                 group.create_task(self._one_after_the_other(number, until_s))
 
@@ -118,6 +133,11 @@ class Nemesis:
                 await self._freeze(rng, lasts_s, machine)
             case _:
                 await self._cut(self._between([name], []), rng, lasts_s)
+
+    async def _limit_rates(self, until_s: float) -> None:
+        self._world.network.limit_rates(self._troubles.link_bytes_per_s)
+        await asyncio.sleep(until_s - self._world.loop.time())
+        self._world.network.limit_rates(math.inf)
 
     async def _supervise(self, until_s: float) -> None:
         while self._world.loop.time() < until_s:
@@ -249,6 +269,20 @@ class Nemesis:
         await self._start(machine)
         return True
 
+    async def _restart(self, rng: random.Random, lasts_s: float) -> bool:
+        """As in a rolling restart: only while all is well, and after the requests under way."""
+        world = self._world
+        if world.unwell() or not all(world.machines[name].serving for name in world.names):
+            return False
+        machine = world.machines[rng.choice(world.names)]
+        world.note_fault(machine.name, f"{machine.name} drains")
+        await world.call(machine.name, lambda node: node.drain())
+        await asyncio.sleep(DRAINED_S)
+        await world.stop(machine.name)
+        await asyncio.sleep(lasts_s)
+        await self._start(machine)
+        return True
+
     async def _power_cut(self, rng: random.Random, lasts_s: float) -> bool:
         """Several machines lose power, or are all killed, at the same moment."""
         running = [m for m in self._world.machines.values() if m.process is not None]
@@ -307,12 +341,13 @@ class Nemesis:
     # -- disks -------------------------------------------------------------------------------------
 
     async def _fill_disk(self, rng: random.Random, lasts_s: float) -> bool:
-        """A disk has no room for data for a while, or for nothing at all."""
+        """A disk has no space for data for a while, or for nothing at all."""
         machine = self._world.machines[rng.choice(self._world.names)]
         self._world.note_fault(machine.name, f"the disk of {machine.name} is full")
+        self._world.note_lack_of_space()
         machine.disk.full, machine.disk.exhausted = True, rng.random() < 0.5
         await asyncio.sleep(lasts_s)
-        self._world.note_fault(machine.name, f"the disk of {machine.name} has room")
+        self._world.note_fault(machine.name, f"the disk of {machine.name} has free space")
         machine.disk.full = machine.disk.exhausted = False
         return True
 

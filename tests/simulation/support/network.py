@@ -10,13 +10,14 @@ until it is on again; then its kernel resets what it does not know).
 
 import asyncio
 import errno
+import math
 import random
 from collections.abc import Container, Iterable, Iterator
 
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory
 from tests.simulation.support.connection import End, Host, Pipe
-from tests.simulation.support.links import Cut, Link, Weather
+from tests.simulation.support.links import Bottleneck, Cut, Link, Weather
 from tests.simulation.support.loop import VirtualLoop
 from tests.simulation.support.process import Process
 from tests.simulation.support.trace import Trace
@@ -36,6 +37,7 @@ class Network:
         self.trace = trace
         self._rng = rng
         self._weather = weather
+        self._bytes_per_s = math.inf
         self._hosts: dict[str, Host] = {}
         self._links: dict[tuple[str, str], Link] = {}
 
@@ -49,7 +51,20 @@ class Network:
         if link is None:
             link = Link(source, target, self._weather, self._rng)
             self._links[source, target] = link
+            self._limit(link)
         return link
+
+    def limit_rates(self, bytes_per_s: float) -> None:
+        """Give each link this rate from now on, also those of machines that come later."""
+        self._bytes_per_s = bytes_per_s
+        for link in self._links.values():
+            self._limit(link)
+
+    def _limit(self, link: Link) -> None:
+        if link.bottleneck:
+            link.bottleneck.bytes_per_s = self._bytes_per_s
+        elif self._bytes_per_s < math.inf:
+            link.bottleneck = Bottleneck(self.loop, self._bytes_per_s)
 
     def links_among(self, names: Container[str]) -> list[Link]:
         """Those between these hosts that have been used or cut."""

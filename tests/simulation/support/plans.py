@@ -20,15 +20,26 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from tests.simulation.features.table import FEATURES
+from tests.simulation.keys.plans import KeyPlan
 from tests.simulation.support.accidents import ROLLBACKS, STRANGER
 from tests.simulation.support.datatypes import keys_in
 from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.links import Weather
-from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, TIME, Troubles
+from tests.simulation.support.nemesis import (
+    DISKS,
+    LINKS,
+    LOSSES,
+    MACHINES,
+    RESTART,
+    SHORT,
+    TIME,
+    Troubles,
+)
 from tests.simulation.support.operators import Changes
 from tests.simulation.support.redis_clients import ALONE, SLIDING, SORTED, STYLES, Commands
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE, Reshapes
 from tests.simulation.support.seekers import draw_keys
+from tests.simulation.support.sickness import SICKNESS
 from tests.simulation.support.sides import BOTH_SIDES
 from tests.simulation.support.visitors import LONG_S, Visits
 from tests.simulation.support.workload import CHANGING, Mix
@@ -47,7 +58,7 @@ SCARCE = ("siblings", "bytes", "queue")
 a message carries, and of what waits for the disk."""
 
 SIBLINGS_BYTES_MAX = 20_000
-FRAME_ROOM_BYTES = 12_000
+FRAME_OVERHEAD_BYTES = 12_000
 """What a message has for all but the values of a state."""
 
 QUEUED_BYTES_MAX = 4500
@@ -79,6 +90,7 @@ class Plan:
         accidents: the mistakes that operators make.
         commands: what Redis clients do.
         features: the classes of further clients, out of `FEATURES`.
+        keys: what those of the shared keys do, if they are among them.
     """
 
     options: Options
@@ -94,6 +106,14 @@ class Plan:
     accidents: Sequence[str] = ()
     commands: Commands = field(default_factory=Commands)
     features: Sequence[type] = ()
+    keys: KeyPlan | None = None
+
+    @property
+    def is_faultless(self) -> bool:
+        """Whether nothing but planned work happens to the cluster."""
+        is_aimed = self.reshapes.kinds and self.reshapes.aimed
+        is_paused = self.commands.paused or "contest" in self.commands.styles
+        return {*self.troubles.kinds} <= {RESTART} and not (is_aimed or is_paused or self.accidents)
 
     @property
     def has_losses(self) -> bool:
@@ -140,17 +160,46 @@ def draw(seed: int, features: Mapping[str, type] = FEATURES) -> Plan:
     if seed >= NAMED_SEEDS and (not plan.has_losses or plan.losses_are_noticed):
         plan = _with_commands(random.Random(f"{seed}/commands"), plan)
         plan = _with_sorted_sets(random.Random(f"{seed}/sorted sets"), plan)
+    if seed >= NAMED_SEEDS:
+        plan = _with_daily_troubles(random.Random(f"{seed}/daily"), plan)
     if plan.commands.styles:
         plan = _with_features(random.Random(f"{seed}/features"), plan, features)
     return plan
 
 
+def _with_daily_troubles(rng: random.Random, plan: Plan) -> Plan:
+    """Sickness, lack of space and planned work. Often alone, since other faults excuse errors."""
+    if plan.has_losses or rng.random() < 0.55:
+        kinds = [*plan.troubles.kinds, *(one for one in (*SICKNESS, SHORT) if rng.random() < 0.15)]
+        return replace(plan, troubles=replace(plan.troubles, kinds=kinds))
+    moves = Reshapes(kinds=rng.sample(["join", "leave", "weight"], 2), pause_s=3.0, aimed=0.0)
+    troubles, reshapes = rng.choice(
+        [
+            (Troubles(at_once=1, kinds=[rng.choice(SICKNESS)], lasts_s=25.0), Reshapes()),
+            (Troubles(at_once=1, kinds=[SHORT], pause_s=4.0), rng.choice([moves, Reshapes()])),
+            (Troubles(at_once=1, kinds=[RESTART], pause_s=0.5), Reshapes()),
+            (Troubles(at_once=0, kinds=(), link_bytes_per_s=rng.choice([0, 500_000])), moves),
+        ]
+    )
+    options = replace(
+        plan.options,
+        commit_s=Options().commit_s,
+        frame_bytes_max=Options().frame_bytes_max,
+        weather=replace(plan.options.weather, spike_share=0.0),
+        cluster=replace(plan.options.cluster, stragglers_s_max=2.0),
+        settings=replace(Options().settings, anti_entropy_interval_s=2.0, handoff_interval_s=2.0),
+    )
+    styles = [style for style in plan.commands.styles if style != "contest"]
+    commands = Commands(styles=styles, ttls_s=plan.commands.ttls_s, paused=0.0)
+    plan = replace(plan, options=options, commands=commands, accidents=())
+    return replace(plan, troubles=troubles, reshapes=reshapes)
+
+
 def _with_features(rng: random.Random, plan: Plan, features: Mapping[str, type]) -> Plan:
-    """Each costs seconds of CPU, and more in a large cluster. So a world has one or two at most."""
-    drawn = [feature for feature in features.values() if rng.random() < feature.share]
-    rng.shuffle(drawn)
-    for feature in drawn[: 2 if plan.options.nodes <= 5 else 1]:
-        plan = feature.adapt(replace(plan, features=[*plan.features, feature]), rng)
+    """A new row at the end of the table changes nothing for the others."""
+    for feature in features.values():
+        if rng.random() < feature.share:
+            plan = feature.adapt(replace(plan, features=[*plan.features, feature]), rng)
     return plan
 
 
@@ -169,6 +218,8 @@ def draw_for(seed: int, feature: type) -> Plan:
         sought_keys=(),
         commands=replace(plan.commands, styles=()),
         features=[feature],
+        options=replace(plan.options, partitions=8),
+        trouble_s=min(plan.trouble_s, 25.0),
     )
     return feature.adapt(plan, rng)
 
@@ -341,7 +392,7 @@ def with_small_limits(options: Options, scarce: Sequence[str]) -> Options:
         settings = replace(settings, siblings_max=4)
     if "bytes" in scarce:
         settings = replace(settings, siblings_bytes_max=SIBLINGS_BYTES_MAX)
-        frame_bytes_max = SIBLINGS_BYTES_MAX + FRAME_ROOM_BYTES
+        frame_bytes_max = SIBLINGS_BYTES_MAX + FRAME_OVERHEAD_BYTES
     if "queue" in scarce:
         settings = replace(
             settings, object_bytes_max=QUEUED_BYTES_MAX, queued_bytes_max=QUEUED_BYTES_MAX

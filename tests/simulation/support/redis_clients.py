@@ -1,4 +1,4 @@
-"""Clients of the Redis door in a world of the swarm. `reference.py` judges what they are told.
+"""Clients of the Redis port in a world of the swarm. `reference.py` judges what they are told.
 
 A world draws some *styles*. Each has a key, which is given up for a new one after a few commands,
 because each unknown outcome makes the rules for a key weaker. Commands come in bursts through
@@ -59,7 +59,7 @@ ALONE = ("sliding", "rename", "multi", "scan", "contest")
 """Styles that are methods of `RedisClients`."""
 
 SLIDING = {"sliding": {"allow_mult": True, "sloppy_quorum": True}}
-"""The bucket type of the style `sliding`, which goes through the other door."""
+"""The bucket type of the style `sliding`, which goes through the API of data types."""
 
 CLIENTS = 3
 CHANGES_MAX = 24
@@ -105,7 +105,7 @@ class Error(str):
 
 
 class RedisConnection:
-    """A connection to the Redis door of a node. It ends with the node's process."""
+    """A connection to the Redis port of a node. It ends with the node's process."""
 
     def __init__(self, world, node):
         self.node, self._world = node, world
@@ -146,6 +146,18 @@ async def redis(world, node, *commands):
 async def send(world, node, *commands):
     """`RedisConnection.send` on a new connection."""
     return await RedisConnection(world, node).send(*commands)
+
+
+async def answer_of(world, node, request):
+    """The answer to a request through `api/`, or an `Error` as from `send`."""
+    if not world.machines[node].serving:
+        return Error("TRYAGAIN not serving")
+    try:
+        return await asyncio.wait_for(world.ask(node, request), WAIT_S)
+    except DynamoError as error:
+        return Error(f"{'TRYAGAIN' if error.definite else 'ERR outcome unknown:'} {error}")
+    except (ProcessDied, TimeoutError) as error:
+        return Error(f"ERR outcome unknown: {type(error).__name__}")
 
 
 def _framed(command):

@@ -134,8 +134,8 @@ class Reshaper:
 
     async def _join(self):
         world, join = self._world, self._rng.choice(["auto", "auto", "ask"])
-        room = world.options.nodes + NEW_MACHINES_MAX - len(world.machines)
-        names = [await self._new(join) for _ in range(min(self._rng.randint(1, 3), room))]
+        count_max = world.options.nodes + NEW_MACHINES_MAX - len(world.machines)
+        names = [await self._new(join) for _ in range(min(self._rng.randint(1, 3), count_max))]
         if join == "auto" or not names:
             return bool(names)
         await asyncio.sleep(1)

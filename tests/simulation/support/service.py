@@ -2,8 +2,8 @@
 
 A store that refuses everything breaks no other rule. A request is *promised* if the node that is
 asked is sound, no more machines are in trouble than its quorum can spare, and no fault has begun or
-ended in the cluster for `SETTLED_S`. One cut link counts as one machine in trouble.
-The link to another region is no part of a cluster.
+ended in the cluster for `SETTLED_S`. One cut link counts as one machine in trouble, and so does
+one whose disk or network hangs or crawls. A link to another region is no part of a cluster.
 """
 
 import math
@@ -88,6 +88,7 @@ class Service:
             for one in machines
             if not one.serving
             or one.frozen
+            or one.is_sick
             or one.disk.full
             or one.lost_s > now_s - REFILLED_S
             or abs(one.skew_ms - skew_ms) > CLOCK_ERROR_MS_MAX

@@ -1,4 +1,4 @@
-"""A lasting connection to the Redis door of a simulated node."""
+"""A lasting connection to the Redis port of a simulated node."""
 
 import asyncio
 from collections import deque

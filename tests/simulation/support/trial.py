@@ -37,7 +37,7 @@ from tests.simulation.support.copies import (
 from tests.simulation.support.datatypes import DatatypeClients
 from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.history import History
-from tests.simulation.support.nemesis import DISKS, LOSSES, Nemesis
+from tests.simulation.support.nemesis import DISKS, LOSSES, SHORT, Nemesis
 from tests.simulation.support.newest import check_newest
 from tests.simulation.support.operators import Operators
 from tests.simulation.support.plans import QUEUED_BYTES_MAX, Plan
@@ -109,7 +109,7 @@ def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
     """
     options = replace(plan.options, keep_all=keep_all)
     small_queue = options.settings.queued_bytes_max <= QUEUED_BYTES_MAX
-    bad_disks = small_queue or {*DISKS, *LOSSES, FULL_IN_MOVE} & set(plan.troubles.kinds)
+    bad_disks = small_queue or {*DISKS, *LOSSES, FULL_IN_MOVE, SHORT} & set(plan.troubles.kinds)
     excused = BAD_DISK_ERRORS if bad_disks else frozenset[str]()
     if "scan" in plan.commands.styles:  # a node that has just joined may not list yet
         excused |= {"a list could not be made"}
@@ -121,6 +121,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     def held_in_the_end(name: str) -> Siblings:
         return _held_by_replicas(world, name, _n_of(world, plan, key_of(name)))
 
+    world.trace.note(f"{plan.troubles}, {plan.reshapes}, {plan.keys}")
     await world.start_all()
     history = History(
         world.loop.time, copies_may_go=plan.has_losses, losses_are_noticed=plan.losses_are_noticed

@@ -5,8 +5,8 @@ They have keys of their own, and these rules, none of which depends on a clock b
     session        a read shows nothing that its client knows to be replaced, and has the client's
                    last write unless another one may have replaced that
     resurrected    in the end no value is held that an acknowledged write or delete covered
-    lost           an acknowledged value with a long life stays, unless a write may have replaced it
-    immortal       a value with a short life expires, unless a touch may have prolonged it
+    lost           an acknowledged value with a long TTL stays, unless a write may have replaced it
+    immortal       a value with a short TTL expires, unless a touch may have prolonged it
 """
 
 import asyncio

@@ -4,7 +4,7 @@ Each client remembers, per key, the values and the context it was last shown, an
 deletes on it, stale as it may be; or it writes blindly, or reads first. What it saw goes into the
 history with the write: that is all the checks judge from.
 
-Clients call `api/`, as a door does. So the properties of a key's bucket say how conflicts are
+Clients call `api/`, as HTTP does. So the properties of a key's bucket say how conflicts are
 treated, and give the quorums where a client names none. A step may take several keys of a bucket in
 bulk requests; each key is then judged as if it had had a request of its own.
 """

@@ -1,7 +1,7 @@
 """A whole cluster on virtual time: real nodes on simulated machines, everything from one seed.
 
 A machine is what stays when its process dies: a name, a disk, a clock that may be wrong. The nodes
-are the production class; only the doors are replaced (loop, rng, wire, disk, wall clock). Each
+are the production class; only their ports are replaced (loop, rng, wire, disk, wall clock). Each
 part draws from a generator of its own, so that a change in one does not shift the others.
 
     world.start("n1"), stop, crash, freeze, thaw, set_clock, add_twin    machines
@@ -127,13 +127,15 @@ class Machine:
         level_max: the highest level that its program knows.
         seeds: the machines that its settings name, by their nodes; None for the first of the world.
         node: what runs; None between a crash and the next start.
-        api: what its doors would call.
+        api: what its front ends would call.
         process: of that node.
         starts: how often a node was started here.
         skew_ms: how much the clock on the wall is fast.
         slept_s: how long it was suspended alone, which its monotonic clock has not counted.
         thawed_s: when it was last unfrozen.
         changed_s: when a fault of it last began or ended, or when one is going to end.
+        is_sick: its disk or its network hangs or crawls.
+        stall_s: returns how much longer the next commit takes.
         lies: its disk says that things are durable which a power cut will take away.
         lost_s: when it last lost something that it had said was durable.
         gave_up: why its node wants to be stopped; None while it does not.
@@ -157,7 +159,8 @@ class Machine:
         self.starts = 0
         self.skew_ms = 0
         self.slept_s = self.thawed_s = 0.0
-        self.lies = False
+        self.lies = self.is_sick = False
+        self.stall_s: Callable[[], float] = lambda: 0.0
         self.lost_s = self.changed_s = -math.inf
         self.gave_up: str | None = None
         self.settings: dict[str, Any] = {}
@@ -185,6 +188,7 @@ class World:
         counts: what nodes that died had counted.
         cluster: the settings in common that a node finds when it starts.
         slept_s: how long all machines were suspended together. The loop's clock has not counted it.
+        short_since_s: the true time at which a disk first lacked space.
         placements: all that any node has used, by the birth of their cluster and their epoch.
     """
 
@@ -208,6 +212,7 @@ class World:
         self.counts: Counter[str] = Counter()
         self.placements: dict[tuple[int, int], set[Fact]] = {}
         self.slept_s = 0.0
+        self.short_since_s = math.inf
         self._crashes = self.rng("crashes")
         clocks = self.rng("clocks")
         for machine in self.machines.values():
@@ -227,6 +232,10 @@ class World:
         self.trace.note(text)
         machine = self.machines[NodeId(name)]
         machine.changed_s = max(machine.changed_s, self.loop.time())
+
+    def note_lack_of_space(self) -> None:
+        """From now on, buckets with eviction may lose keys."""
+        self.short_since_s = min(self.short_since_s, self.true_s())
 
     @property
     def names(self) -> list[NodeId]:
@@ -253,7 +262,7 @@ class World:
         disk_rng = self.rng(f"disk/{label}")
         engine = MemoryEngine(
             machine.disk,
-            delay_s=lambda: disk_rng.uniform(*self.options.commit_s),
+            delay_s=lambda: disk_rng.uniform(*self.options.commit_s) + machine.stall_s(),
             queued_bytes_max=self.options.settings.queued_bytes_max,
         )
         if read_s := self.options.read_s:
@@ -508,7 +517,7 @@ class World:
         return await machine.process.call(awaited())
 
     async def ask(self, name: str, request: Callable[[Api], Coroutine[Any, Any, T]]) -> T:
-        """Like `call`, through the interface that the doors use."""
+        """Like `call`, through the interface that the front ends use."""
         api = self.machines[NodeId(name)].api
         return await self.call(name, lambda _node: request(api))
 
