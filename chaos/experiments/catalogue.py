@@ -35,6 +35,7 @@ from chaos.experiments.redis_split import RedisSplit
 from chaos.experiments.regions import TwoRegions
 from chaos.experiments.removed_node import RemovedNode
 from chaos.experiments.siblings_or_clocks import SiblingsOrClocks
+from chaos.experiments.sick_node import SickNode
 from chaos.experiments.slow_replica import SlowReplica
 from chaos.experiments.small_disks import SmallDisks
 from chaos.experiments.soak import Soak
@@ -86,6 +87,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     SmallDisks(),
     OneOrder(),
     TokenBucketCalls(),
+    SickNode(),
     Matrix(),
 )
 

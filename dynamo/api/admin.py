@@ -98,6 +98,8 @@ class Admin:
             return "the node is starting or stopping"
         if self._node.stores.refill.nodes_left:
             return "the node lost its disk, and is still being refilled from the other replicas"
+        if self._node.view.me in self._node.view.lagging:
+            return "the node lags: its disk or network is far slower than those of the others"
         return self._certificates.why_invalid() if self._certificates else ""
 
     async def health_if_known(self) -> Health | None:

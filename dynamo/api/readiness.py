@@ -77,7 +77,14 @@ class Readiness:
 
     def redis_nodes(self) -> dict[NodeId, Address]:
         """The nodes that should get Redis clients, and where clients reach them."""
-        return self._redis_addresses.ready()
+        ready = self._redis_addresses.ready()
+        return {node: at for node, at in ready.items() if node not in self._view.lagging}
+
+    def databases_to_leave(self) -> set[Bucket]:
+        """The databases whose clients are better served by another node."""
+        if self._view.me in self._view.lagging and self.redis_nodes():
+            return set(DATABASES)
+        return self.databases_without_quorum()
 
     def databases_without_quorum(self, among: Iterable[Bucket] = DATABASES) -> set[Bucket]:
         """The databases whose clients should leave, because this node reaches too few peers."""

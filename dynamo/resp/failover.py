@@ -66,13 +66,13 @@ class SentinelFailover:
                 connection.close_gracefully()
 
     def _disconnect_clients(self) -> None:
-        """Close the connections to databases that lacked a quorum at two checks in a row."""
-        lacking = self._readiness.databases_without_quorum()
+        """Close the connections to databases that were to be left at two checks in a row."""
+        lacking = self._readiness.databases_to_leave()
         given_up, self._lacking_quorum = lacking & self._lacking_quorum, lacking
         new, self._disconnected_databases = given_up - self._disconnected_databases, given_up
         if not new:
             return
-        log.warning("Redis clients are sent away, since this node reaches too few replicas")
+        log.warning("Redis clients are sent away, since this node lags or reaches too few replicas")
         for connection in self._connections():
             client = connection.client
             if client.database in new and not subscriptions.needs_no_quorum(client):

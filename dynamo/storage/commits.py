@@ -61,6 +61,8 @@ class CommitQueue:
         self._bytes_written = 0
         self._bytes_max = bytes_max
         self._next_group: list[QueuedCommit] = []
+        self._clock_s = asyncio.get_running_loop().time
+        self._waits_since_s = self._last_took_s = 0.0
 
     def __bool__(self) -> bool:
         return bool(self._next_group)
@@ -69,6 +71,12 @@ class CommitQueue:
     def counts(self) -> CommitCounts:
         """The numbers of flushes, batches and bytes committed since the engine was opened."""
         return CommitCounts(self._groups, self._batches, self._bytes_written)
+
+    @property
+    def delay_s(self) -> float:
+        """See `Engine.commit_delay_s`."""
+        waited_s = self._clock_s() - self._waits_since_s if self.queued_bytes else 0.0
+        return max(waited_s, self._last_took_s)
 
     def add(self, batch: Batch, on_commit: OnCommit) -> None:
         """Gather a commit for the next group.
@@ -85,6 +93,8 @@ class CommitQueue:
             raise Overloaded(
                 f"{self.queued_bytes} bytes wait for the disk, the most is {self._bytes_max}"
             )
+        if not self.queued_bytes:
+            self._waits_since_s = self._clock_s()
         self.queued_bytes += size
         self._next_group.append(QueuedCommit(batch, on_commit, size))
 
@@ -102,6 +112,9 @@ class CommitQueue:
     def end(self, group: Sequence[QueuedCommit], errors: Sequence[StorageError | None]) -> None:
         """Call the callback of each commit in a group, in order, with its error or None."""
         self._groups += None in errors
+        if group:
+            now_s = self._clock_s()
+            self._last_took_s, self._waits_since_s = now_s - self._waits_since_s, now_s
         for commit, error in zip(group, errors, strict=True):
             self.queued_bytes -= commit.size
             if error is None:

@@ -214,6 +214,11 @@ class Engine(Protocol):
         ...
 
     @property
+    def commit_delay_s(self) -> float:
+        """How long the last flush took, or the current one if it has taken longer already."""
+        ...
+
+    @property
     def size(self) -> Size:
         """How much is stored, all committed batches included. Reads no data."""
         ...

@@ -243,6 +243,10 @@ class MemoryEngine:
         return self._queue.queued_bytes
 
     @property
+    def commit_delay_s(self) -> float:
+        return self._queue.delay_s
+
+    @property
     def size(self) -> Size:
         """How much is stored."""
         return Size(self._disk.held_bytes, self._disk.room_bytes)

@@ -187,6 +187,7 @@ def test_the_sound_store_passes_the_experiments_that_move_data(experiment, toxip
         "regions",
         "contention",
         "token-bucket",
+        "sick-node",
     ],
 )
 def test_the_sound_store_passes_where_rare_bugs_are_found(experiment, toxiproxy_bin, tmp_path):

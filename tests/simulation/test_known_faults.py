@@ -11,7 +11,6 @@ from tests.simulation import swarm
 pytestmark = [pytest.mark.simulation, pytest.mark.thorough]
 
 KNOWN_FAULTS = (
-    (110, "service", "a node whose disk hangs stops the keys that it coordinates"),
     (3, "planned", "the last pop of a long pipeline is begun without the time to end"),
     (42, "planned", "a move stops the writes of a large key while it is copied"),
     (12, "planned", "a restarted node and its successor both coordinate a key"),

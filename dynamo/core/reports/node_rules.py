@@ -41,7 +41,7 @@ _SIGNS: Final[Mapping[str, Callable[[Vitals], object]]] = {
 def worst_trouble(one: NodeHealth) -> str | None:
     """A running node's worst problem in a word or two, such as "full"; None if it has none."""
     words = (word for word, shows in _SIGNS.items() if one.vitals is not None and shows(one.vitals))
-    return next(words, "slow" if is_slow(one) else None)
+    return next(words, "lagging" if one.is_lagging else "slow" if is_slow(one) else None)
 
 
 def disk_findings(seen: Evidence) -> Iterator[Finding]:
@@ -162,7 +162,15 @@ def link_findings(seen: Evidence) -> Iterator[Finding]:
 
 def slow_nodes(seen: Evidence) -> Iterator[Finding]:
     """Nodes that can be reached, but answer late or not at all."""
-    if slow := [one.node for one in seen.situation.nodes if is_slow(one)]:
+    if lagging := [one.node for one in seen.situation.nodes if one.is_lagging]:
+        yield Finding(
+            Tone.WARN,
+            "A node lags",
+            f"{subject_and_verb(lagging, 'lags', 'lag')}, so other nodes coordinate the writes.",
+            f"At a cost. Requests that need {pronoun_for(lagging)} take longer, or fail.",
+            f"Check disk and network of {list_nodes(lagging)}.",
+        )
+    if slow := [one.node for one in seen.situation.nodes if is_slow(one) and not one.is_lagging]:
         yield Finding(
             Tone.WARN,
             "Answers are slow",

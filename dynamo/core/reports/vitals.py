@@ -77,7 +77,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
             from version 0.1.0.
         held_bytes: the size of its data.
         room_bytes: the free space for more data.
-        stalled_s: a lower bound on how long writes have waited for the disk with none stored.
+        stalled_s: how long a flush of its disk takes at least; 0 if no write waits for one.
         refills: it lost its disk and does not have all its data back.
         refill_bytes_per_s: how fast that data arrives; 0 if none does, and before 0.4.0.
         refill_left_s: the estimated time until the refill is complete; null if unknown.
@@ -145,6 +145,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     Attributes:
         state: `waiting` to be taken in, `joining` until it serves a partition, `receiving` while it
             copies more, `leaving`, a `gateway` without a share, or just `member`.
+        is_lagging: its disk or network is far slower than most, so others coordinate its keys.
         machine: the machine that the node shares with other nodes; empty if it shares none.
         partitions: the number of partitions of which the node serves a replica.
         away_since_ms: since when the asked node has not reached it.
@@ -157,6 +158,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     node: NodeId
     state: State = "member"
     opinion: str = "up"
+    is_lagging: bool = False
     zone: str = ""
     machine: str = ""
     http: str = ""

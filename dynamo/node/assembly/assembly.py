@@ -306,6 +306,7 @@ class Assembly(Foundation, ABC):
             QueryAnswers(view, time, stores),
             self.bucket_types,
             self.redis_addresses,
+            self._lag,
             *self.broker.parts,
             *self.maintenance.parts,
             *self.regions.parts,

@@ -19,6 +19,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gate import MembershipGate
+from dynamo.node.membership.lag_monitor import LagMonitor
 from dynamo.node.membership.lineage_tracker import LineageTracker
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.publisher import Publisher
@@ -187,5 +188,6 @@ class Foundation:
             ctx, view, self._facts, links.peers, links.gossip, publisher
         )
         self.user_publisher = UserPublisher(view, send, publisher)
+        self._lag = LagMonitor(ctx, view, self.stores.engine, links.heartbeats, links.peers.send)
         self.removal = Removal(view, links.peers, publisher, self.gate)
         self.redis_addresses = RedisAddresses(ctx, view, send)

@@ -7,7 +7,7 @@ judgement, updated by `heartbeats.py`. All parts of the node find the replicas o
 
 import hashlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from dynamo.core.buckets.bucket_changes import join_changes
 from dynamo.core.buckets.property_registry import PropertyRegistry
@@ -78,6 +78,7 @@ class ClusterView:
             (`core/cluster/levels.py`).
         ring: the placement of partitions, as it is on disk.
         reachable: the nodes that can be reached, including this one.
+        lagging: the nodes whose disk or network does not keep up (`lag_monitor.py`).
         on_change: called after a new fact was learnt, with the merged fact.
         on_return: called after a node became reachable.
         on_placement: called after the ring has changed.
@@ -96,6 +97,7 @@ class ClusterView:
         self.level = 1
         self.ring = Ring(partitions)
         self.reachable: set[NodeId] = {me}
+        self.lagging: set[NodeId] = set()
         self.on_change: list[Callable[[Fact], None]] = []
         self.on_return: list[Callable[[], None]] = []
         self.on_placement: list[Callable[[], None]] = []
@@ -346,6 +348,10 @@ class ClusterView:
             return ()
         return self.preference_list(key, properties.n_val).primaries
 
+    def ranked(self, nodes: Iterable[NodeId]) -> list[NodeId]:
+        """The nodes in their order, but those that lag last."""
+        return sorted(nodes, key=self.lagging.__contains__)
+
     def is_route_current(self, route: Route) -> bool:
         """Whether a route consists of all primaries, and is still current."""
         preference = route.preference
@@ -356,6 +362,7 @@ class ClusterView:
         """The nodes to ask for an encoded key now, in order of preference.
 
         Strict: the primaries that can be reached. Sloppy: also a stand-in for each other primary.
+        Nodes that lag come last, so they coordinate only if no other primary can.
         """
         ring, overrides = self.ring, self._overrides or self.overrides
         preference = ring.preference_list(ring.partition_of(key), n, overrides.of(key, n))
@@ -364,4 +371,6 @@ class ClusterView:
             slots = preference.slots_among(self.reachable)
             if not sloppy:
                 slots = tuple(slot for slot in slots if slot.stands_in_for is None)
+        if self.lagging and not self.lagging.isdisjoint(preference.primaries):
+            slots = tuple(sorted(slots, key=lambda slot: slot.node in self.lagging))
         return Route(slots, preference, ring.epoch)

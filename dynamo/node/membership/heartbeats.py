@@ -11,7 +11,9 @@ a heartbeat in every interval, and only its silence is judged.
 import asyncio
 import logging
 import math
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
+from statistics import median_low
 
 from dynamo.core.cluster.detector import Detector, Opinion
 from dynamo.core.cluster.facts import Fact
@@ -56,6 +58,8 @@ class Heartbeats(Part):
         # Peers that have answered their last heartbeat, and get none until their next turn.
         self._idle_peers: set[NodeId] = set()
         self._intervals = 0
+        self._sent_at_s = defaultdict[NodeId, deque[float]](deque)  # of unanswered heartbeats
+        self._round_trips_s = defaultdict[NodeId, float](float)
         view.on_change.append(self._on_fact)
 
     def jobs(self) -> Mapping[str, Job]:
@@ -79,6 +83,7 @@ class Heartbeats(Part):
         for node in sorted(peers)[self._intervals % turn :: turn]:
             self.watch(node)
         for node in sorted(peers - self._idle_peers):
+            self._sent_at_s[node].append(self._clock_s())
             self._peers.send(node, Heartbeat(), self._interval_s * 4, self._answered)
         checks_left = CHECKS_PER_INTERVAL
         while checks_left:
@@ -94,7 +99,17 @@ class Heartbeats(Part):
                 log.warning("this node was paused", extra={"for_s": round(overslept_s, 2)})
                 self._detector.paused(overslept_s)
 
+    def round_trip_s(self) -> float:
+        """The time in which half of the reachable peers answer: with this node, a majority."""
+        now_s, sent_at_s = self._clock_s(), self._sent_at_s
+        times_s = [
+            max(self._round_trips_s[node], now_s - min(sent_at_s[node], default=now_s))
+            for node in self._view.reachable - {self._view.me}
+        ]
+        return median_low(times_s or [0.0])
+
     def _answered(self, node: NodeId, reply: Reply | DynamoError) -> None:
+        self._round_trips_s[node] = self._clock_s() - self._sent_at_s[node].popleft()
         if not isinstance(reply, DynamoError):
             self._detector.heartbeat(node, self._clock_s())
             self._update(node)

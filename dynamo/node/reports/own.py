@@ -62,7 +62,7 @@ class OwnReports:
 
     def vitals(self) -> Vitals:
         """This node's input to the cluster's health verdict."""
-        recorder, trees = self.recorder, self._stores.trees
+        recorder, trees, engine = self.recorder, self._stores.trees, self._stores.engine
         minute, minute_s = recorder.counts_within(60)
         repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
         expiry, refused = "certificate_expires_seconds", "certificate_files_refused"
@@ -78,7 +78,7 @@ class OwnReports:
             keys=keys and max(keys - int(recorder.read("tombstones_held")), 0),
             held_bytes=int(recorder.read("store_bytes")),
             room_bytes=int(recorder.read("store_free_bytes")),
-            stalled_s=recorder.stalled_s(),
+            stalled_s=round(engine.commit_delay_s, 1) if engine.queued_bytes else 0,
             hints=self.hints().hints,
             refills=self._stores.refill.nodes_left > 0,
             refill_bytes_per_s=int(recorder.read("refill_bytes_per_second")),

@@ -42,7 +42,6 @@ class Recorder(Part):
         self._readers: dict[str, Callable[[], float]] = {}
         self._samples = deque([_Sample(clock_s(), {}, Latencies())], maxlen=STEPS + 1)
         self._latencies = -math.inf, Latencies()
-        self._waiting_since: tuple[float, float] | None = None
 
     def watch(self, metrics: Iterable[Metric]) -> None:
         """Register metrics, so that `read` finds them by name."""
@@ -64,7 +63,6 @@ class Recorder(Part):
         left_s = (-self._wall_ms() % STEP_MS) / 1000
         await asyncio.sleep(left_s if left_s >= _STEP_S_MIN else left_s + STEP_MS / 1000)
         self._samples.append(self._sample())
-        self.stalled_s()
 
     def _sample(self) -> _Sample:
         totals = {name: int(self.read(name)) for name in Counts.__struct_fields__}
@@ -99,16 +97,6 @@ class Recorder(Part):
 
     def _first_since(self, at_s: float) -> _Sample:
         return next((one for one in self._samples if one.at_s >= at_s), self._samples[-1])
-
-    def stalled_s(self) -> float:
-        """How long writes have been queued without a commit, as seen by calls of this method."""
-        commits = self.read("commits")
-        if not self.read("commit_queued_bytes"):
-            self._waiting_since = None
-            return 0
-        if self._waiting_since is None or self._waiting_since[1] != commits:
-            self._waiting_since = self._clock_s(), commits
-        return round(self._clock_s() - self._waiting_since[0], 1)
 
     def steps(self) -> list[NodeStep]:
         """The rates and latencies of each sampling interval, including the current one."""

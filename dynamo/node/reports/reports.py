@@ -158,6 +158,7 @@ class Reports(Part):
                 node=node,
                 state=state_of(ring, node),
                 opinion=str(self._heartbeats.opinion(node)),
+                is_lagging=node in self._view.lagging,
                 zone=record.zone if seat is None else seat.zone,
                 machine="" if seat is None else seat.machine,
                 http=str(record.http),

@@ -12,6 +12,20 @@ class Heartbeat(Request[Done]):
     """Checks that the peer answers."""
 
 
+@reply(147)
+class Delay(Reply):
+    """A node's round trip to a majority plus the time of its commits (`core/cluster/lag.py`)."""
+
+    delay_ms: int
+
+
+@request(146, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=5)
+class CompareDelay(Request[Delay]):
+    """Asks for the peer's delay, and tells it whether the sender lags."""
+
+    is_lagging: bool
+
+
 @request(52, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
 class ShowMark(Request[Done]):
     """Reports the latest point in the sender's lineage (`core/cluster/lineage.py`)."""

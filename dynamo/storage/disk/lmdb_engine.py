@@ -154,6 +154,10 @@ class LmdbEngine:
         return self._queue.queued_bytes
 
     @property
+    def commit_delay_s(self) -> float:
+        return self._queue.delay_s
+
+    @property
     def size(self) -> Size:
         """How much is stored: the pages of LMDB's tables, and the memtables."""
         space = self._lmdb.space

@@ -72,7 +72,7 @@ class ChunkCopier(Part):
     def sources(self, key: bytes, first: Sequence[NodeId] = ()) -> list[NodeId]:
         """The nodes to ask for chunks of a key, in order."""
         view = self._view
-        primaries = filter(view.reachable.__contains__, view.primaries(key))
+        primaries = filter(view.reachable.__contains__, view.ranked(view.primaries(key)))
         return [*dict.fromkeys((*first, view.me, *primaries))]
 
     async def read_page(self, sources: list[NodeId], request: ReadChunks) -> list[bytes]:

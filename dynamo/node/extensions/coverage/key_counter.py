@@ -112,7 +112,9 @@ class KeyCounter(Part):
         request = CountKeys(partition, prefix, b"", properties.conflicts, view.ring.epoch)
         while view.level >= CountKeys.level and not replicas.sets:
             askable = view.reachable - failed
-            nodes = choose(needs, [one for one in replicas.primaries if one in askable])
+            nodes = choose(
+                needs, [one for one in view.ranked(replicas.primaries) if one in askable]
+            )
             if first_unmet(needs, {*nodes}):
                 break
             counts = await asyncio.gather(*(self._ask(one, request, failed) for one in nodes))

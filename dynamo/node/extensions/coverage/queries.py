@@ -127,7 +127,7 @@ class IndexSearch:
         needs = [*in_each_set([need], coverage.quorum.n, preference.sets), need]
         if shortfall := first_unmet(needs, {*usable}):
             raise coverage.quorum_error(*shortfall)
-        return choose(needs, usable)
+        return choose(needs, view.ranked(usable))
 
     def _requests(
         self, chosen: Mapping[int, list[NodeId]], limit: int

@@ -174,6 +174,7 @@ class Coverage:
                 slot.stands_in_for is not None,
                 slot.node in self.failed,
                 slot.node in preference.newcomers,
+                slot.node in view.lagging and not self.buckets_only,
                 # A bucket with a lower n_val than its type is only on the first primaries.
                 self.buckets_only or slot.node != view.me,
             ),

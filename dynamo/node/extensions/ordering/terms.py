@@ -207,9 +207,10 @@ class Terms(Part):
         self._has_disk_failed = False
 
     async def _end_others(self, key: bytes, partition: int) -> tuple[bytes, int]:
-        """Ask reachable nodes to end their terms. Returns the highest promised term and floor."""
+        """Ask the nodes that keep up to end their terms. Returns the highest term and floor."""
         view = self._view
         nodes = {view.me, *view.primaries(key), self.acceptor.coordinators.get(partition, view.me)}
+        nodes -= view.lagging - {view.me}
         requests = dict.fromkeys(sorted(nodes & view.reachable), EndTerm(partition))
         replies = await call_all(self._send, requests, HANDOVER_S_MAX)
         told = [one for one in replies.values() if isinstance(one, Promised)]

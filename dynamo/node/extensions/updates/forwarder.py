@@ -69,7 +69,7 @@ class UpdateForwarder:
 
         Returns False if certainly no primary has tried the update.
         """
-        ctx, primaries = self._ctx, route.preference.primaries
+        ctx, primaries = self._ctx, self._view.ranked(route.preference.primaries)
         earlier = [*takewhile(ctx.me.__ne__, primaries)]
         if self._view.reachable.issuperset(earlier):
             return False
@@ -90,7 +90,7 @@ class UpdateForwarder:
         Only the client's node may do so, or the update could go round in a circle. Returns False if
         certainly no primary has tried the update.
         """
-        later = [*dropwhile(self._ctx.me.__ne__, route.preference.primaries)][1:]
+        later = [*dropwhile(self._ctx.me.__ne__, self._view.ranked(route.preference.primaries))][1:]
         nodes = [node for node in later if node in self._view.reachable]
         with suppress(PlacementPassed):
             return await self._forwarder.forward_to_any(request, nodes, route.epoch)
@@ -102,7 +102,7 @@ class UpdateForwarder:
         Raises:
             NotReady: no primary before the sender has tried the update.
         """
-        earlier = [*takewhile(sender.__ne__, route.preference.primaries)]
+        earlier = [*takewhile(sender.__ne__, self._view.ranked(route.preference.primaries))]
         nodes = [node for node in coordinators_before(self._ctx.me, route) if node in earlier]
         try:
             if await self._forwarder.forward_to_any(request, nodes, route.epoch):

@@ -21,6 +21,9 @@ from dynamo.node.requests.phases import QUEUED
 PAUSE_S_MIN: Final = 0.002
 PAUSE_S_MAX: Final = 0.2
 
+PREPARE_S_MAX: Final = 1.0
+"""An update without a ballot is routed again after this time, since this node may lag by then."""
+
 
 class Unreplicated(Outranked):
     """A majority must store the state that an update has found before it is replaced (rule 7)."""
@@ -50,11 +53,12 @@ async def await_ballot(terms: Terms, request: AnyUpdateRequest) -> None:
     """As `take_ballot`, but first begin a term or store a promise if necessary."""
     if take_ballot(terms, request):
         return
+    until_s = asyncio.get_running_loop().time() + PREPARE_S_MAX
     try:
-        async with asyncio.timeout_at(request.deadline_s):
+        async with asyncio.timeout_at(min(request.deadline_s, until_s)):
             await terms.prepare(request.encoded)
     except TimeoutError:
-        raise DeadlineExceeded(definite=True) from None
+        raise Outranked("the coordinator waits for its disk or its peers") from None
     if not take_ballot(terms, request):
         raise Outranked
 

@@ -121,7 +121,7 @@ class Updater:
         ):
             return False
         primaries = self._view.preference_list(request.encoded, request.write.n).primaries
-        if self._view.reachable.issuperset(primaries) and updates.can_shrink(
+        if (self._view.reachable - self._view.lagging).issuperset(primaries) and updates.can_shrink(
             request.state, request.attempt.settled_ms
         ):
             return True

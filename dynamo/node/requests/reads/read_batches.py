@@ -90,7 +90,7 @@ class ReadBatches:
         self.senders = senders
         self._were_read = were_read
         self._fall_back = fall_back
-        self.latencies = PeerLatencies(ctx.me, self._zone_of)
+        self.latencies = PeerLatencies(ctx.me, self._zone_of, view.lagging)
         self._checks = LateChecks(ctx, view, time, senders, self.latencies)
 
     def begin(self, requests: list[AnyKeyRequest]) -> None:

@@ -1,5 +1,3 @@
-from functools import partial
-
 from dynamo.core.metrics import Gauge
 from dynamo.core.reports.vitals import Counts
 from dynamo.node.reports.machine import process_metrics
@@ -7,17 +5,6 @@ from dynamo.node.reports.recorder import Recorder
 from dynamo.node.stats import Stats
 from tests.unit.http.talk import talking
 from tests.unit.resp.talk import front_end
-
-
-def test_a_disk_is_stalled_only_while_writes_wait_and_none_is_stored():
-    now = {"s": 0, "commits": 0, "commit_queued_bytes": 0}
-    recorder = Recorder(Stats(int), lambda: now["s"], int)
-    recorder.watch(Gauge(name, "", partial(now.get, name)) for name in now)
-    seen = []
-    for commits, queued in [(1, 0), (1, 0), (1, 9), (2, 9), (2, 9), (2, 9), (3, 0)]:
-        now.update(s=now["s"] + 2, commits=commits, commit_queued_bytes=queued)
-        seen.append(recorder.stalled_s())
-    assert seen == [0, 0, 0, 0, 2, 4, 0]
 
 
 def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_metric():

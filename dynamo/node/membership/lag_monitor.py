@@ -1,0 +1,112 @@
+"""Finds out whether this node lags (`core/cluster/lag.py`), and learns which others do.
+
+A slow node asks its peers for their delays, and tells them its verdict in the same message. As each
+node judges only itself, all rank the primaries of a key alike, and do not compete to coordinate it.
+A cluster without a slow node sends nothing.
+
+A lagging node still gets writes and counts for quorums, so a wrong verdict endangers no data.
+"""
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from dynamo.core.cluster.lag import CHECK_INTERVAL_S, DELAY_S_MAX, LagDetector
+from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Gauge, Metric
+from dynamo.errors import DynamoError
+from dynamo.node.calls import Send
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.heartbeats import Heartbeats
+from dynamo.node.part import Handlers, IncomingCall, Job, Part
+from dynamo.rpc.messages.membership import CompareDelay, Delay
+from dynamo.storage.engine import DeleteRow, Engine, Table
+
+log = logging.getLogger(__name__)
+
+LEASE_S: Final = 4.0
+"""How long a peer counts as lagging after it has said so, and the time limit for an answer."""
+
+BUSY_S: Final = 0.1
+"""A check that is this late demotes no node: a busy event loop delays all that it measures."""
+
+_PROBE: Final = (DeleteRow(Table.META, b"probe"),)
+"""A batch that is flushed and changes nothing."""
+
+
+class LagMonitor(Part):
+    """Keeps `ClusterView.lagging` up to date."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        engine: Engine,
+        heartbeats: Heartbeats,
+        send: Send,
+    ) -> None:
+        self._view = view
+        self._engine = engine
+        self._heartbeats = heartbeats
+        self._send = send
+        self._clock_s = ctx.clock_s
+        self._detector = LagDetector()
+        self._delays_s: dict[NodeId, float | None] = {}
+        self._told_at_s: dict[NodeId, float] = {}
+
+    def handlers(self) -> Handlers:
+        return {CompareDelay: self._answer}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"lag": self._step}
+
+    def metrics(self) -> Sequence[Metric]:
+        meaning = "1 while this node's disk or network is far slower than those of most nodes"
+        return [Gauge("lagging", meaning, lambda: int(self._detector.is_lagging))]
+
+    async def _step(self) -> None:
+        view, detector, due_s = self._view, self._detector, self._clock_s() + CHECK_INTERVAL_S
+        await asyncio.sleep(CHECK_INTERVAL_S)
+        now_s, was_lagging = self._clock_s(), detector.is_lagging
+        for node in sorted(view.lagging - {view.me}):
+            self._note(node, is_lagging=now_s - self._told_at_s[node] < LEASE_S)
+        delay_s = self._delay_s() if was_lagging or now_s - due_s < BUSY_S else 0.0
+        if view.level < CompareDelay.level or not (was_lagging or delay_s > DELAY_S_MAX):
+            detector.check(delay_s, (), now_s)
+            self._delays_s.clear()
+            return
+        peers = sorted(view.reachable - {view.me})
+        sample = peers[:: self._heartbeats.turn_intervals]
+        detector.check(delay_s, [*map(self._delays_s.get, sample)], now_s)
+        self._note(view.me, is_lagging=detector.is_lagging)
+        # Sent before any write that this node passes on, so the peer does not send that back.
+        for node in peers if was_lagging or detector.is_lagging else sample:
+            self._send(node, CompareDelay(detector.is_lagging), LEASE_S, self._on_reply)
+        self._probe_disk()
+
+    def _delay_s(self) -> float:
+        return self._heartbeats.round_trip_s() + self._engine.commit_delay_s
+
+    def _probe_disk(self) -> None:
+        """Keep the delay of an idle disk up to date."""
+        if not self._engine.queued_bytes:
+            self._engine.commit(_PROBE, lambda _error: None)
+
+    def _answer(self, request: CompareDelay, asked: IncomingCall) -> None:
+        self._told_at_s[asked.node] = self._clock_s()
+        self._note(asked.node, is_lagging=request.is_lagging)
+        self._probe_disk()
+        asked.respond(Delay(round(1000 * self._delay_s())))
+
+    def _on_reply(self, node: NodeId, reply: Delay | DynamoError) -> None:
+        self._delays_s[node] = None if isinstance(reply, DynamoError) else reply.delay_ms / 1000
+
+    def _note(self, node: NodeId, *, is_lagging: bool) -> None:
+        is_lagging &= node in self._view.reachable  # a node that restarts has forgotten its verdict
+        if is_lagging != (node in self._view.lagging):
+            self._view.lagging ^= {node}
+            log.warning(
+                "a node lags" if is_lagging else "a node lags no more", extra={"peer": node}
+            )

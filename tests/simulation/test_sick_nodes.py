@@ -1,0 +1,144 @@
+"""One node whose disk or network hangs or crawls is no worse than one dead node."""
+
+import asyncio
+from dataclasses import replace
+from functools import cache
+
+import pytest
+
+from dynamo.api.databases import DATABASES
+from dynamo.core.ids import Key, encode_key
+from tests.simulation.support.links import Weather
+from tests.simulation.support.redis_clients import Error, send
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sockets import RedisSocket
+from tests.simulation.support.world import Options, until
+from tests.simulation.test_costs import HttpSocket
+
+pytestmark = [pytest.mark.simulation]
+
+OPTIONS = Options(partitions=8, weather=Weather(spike_share=0))
+
+
+def hung_disk(world, name, delay_s=3000.0):
+    world.machines[name].stall_s = lambda: delay_s
+
+
+def slow_disk(world, name, delay_s=0.9):
+    hung_disk(world, name, delay_s)
+
+
+def slow_network(world, name, delay_s=0.7):
+    for link in world.network.links_among(world.machines):
+        if name in (link.source, link.target):
+            link.base_s = delay_s
+
+
+def death(world, name):
+    world.crash(name)
+
+
+def lagging(world):
+    return [node.view.lagging for node in world.running()]
+
+
+def key_of(world, first):
+    primaries = world.node(first).view.primaries
+    keys = (Key(*DATABASES[0], b"k%d" % n) for n in range(99))
+    return next(key.key.decode() for key in keys if primaries(encode_key(key))[0] == first)
+
+
+async def fall_sick(world, sickness, *names):
+    await world.start_all()
+    await asyncio.sleep(2)
+    for name in names:
+        sickness(world, name)
+    await send(world, "n2", "SET other 1")
+
+
+@cache
+def p99_s_beside(fault):
+    async def scenario(world):
+        await fall_sick(world, fault, "n1")
+        from_s, took_s = world.loop.time() + 5, []
+
+        async def client(name):
+            redis, http, rng = RedisSocket(world, name), HttpSocket(world, name), world.rng(name)
+            while (began_s := world.loop.time()) < from_s + 12:  # the floor of stamps rises once
+                key = f"k{rng.randrange(20)}"
+                commands = [("INCR", key), ("GET", key), ("SET", key, "1"), ("/PUT", key, "x")]
+                words = rng.choice(commands)
+                reply = await (http if words[0] == "/PUT" else redis).ask(*words)
+                if began_s >= from_s:
+                    assert not isinstance(reply, Error), words
+                    took_s.append(world.loop.time() - began_s)
+                await asyncio.sleep(0.1)
+
+        await asyncio.gather(*map(client, world.names[1:]))
+        return sorted(took_s)[len(took_s) * 99 // 100]
+
+    return in_world(1, replace(OPTIONS, nodes=5), scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sickness", [hung_disk, slow_disk, slow_network])
+def test_after_five_seconds_the_others_answer_as_beside_a_dead_node(sickness):
+    assert p99_s_beside(sickness) <= 2 * p99_s_beside(death)
+
+
+@pytest.mark.parametrize("asked", ["n1", "n2"])
+def test_a_command_that_waits_for_a_hung_disk_is_passed_on(asked):
+    async def scenario(world):
+        await fall_sick(world, hung_disk, "n1")
+        assert await send(world, asked, f"INCR {key_of(world, 'n1')}") == [1]
+        before = world.counted()["coord_redirs"]
+        assert await HttpSocket(world, "n1").ask("/PUT", "k", "x") == "OK"
+        assert world.counted()["coord_redirs"] == before + 1
+
+    in_world(1, OPTIONS, scenario)
+
+
+@pytest.mark.parametrize("sickness", [slow_disk, slow_network])
+def test_an_idle_node_sends_clients_elsewhere_for_as_long_as_it_is_sick(sickness):
+    async def scenario(world):
+        await fall_sick(world, sickness, "n1")
+        sick, well = (world.machines[name].api.readiness for name in ("n1", "n2"))
+        await asyncio.sleep(5)
+        for _ in range(20):
+            assert lagging(world) == [{"n1"}] * 3
+            await asyncio.sleep(0.5)
+        assert (bool(sick.why_not_ready()), well.why_not_ready()) == (True, "")
+        assert (sick.databases_to_leave(), well.databases_to_leave()) == ({*DATABASES}, set())
+        assert {*sick.redis_nodes()} == {*well.redis_nodes()} == {"n2", "n3"}
+        health = await world.ask("n2", lambda api: api.admin.health_if_known())
+        assert health.verdict.troubles == {"n1": "lagging"}
+        sickness(world, "n1", 0.001)
+        await until(lambda: not any(lagging(world)), within_s=8)
+        assert not sick.why_not_ready()
+
+    in_world(1, replace(OPTIONS, settings=replace(OPTIONS.settings, redis_port=6379)), scenario)
+
+
+@pytest.mark.parametrize("sickness", [hung_disk, slow_disk, slow_network])
+def test_if_all_are_slow_none_lags(sickness):
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(2)
+        for name in world.names:
+            sickness(world, name)
+        write = asyncio.create_task(send(world, "n1", "INCR k"))
+        for _ in range(20):
+            await asyncio.sleep(0.5)
+            assert not any(lagging(world))
+        await write
+
+    in_world(1, OPTIONS, scenario)
+
+
+def test_disks_that_all_stand_still_are_reported():
+    async def scenario(world):
+        await fall_sick(world, hung_disk, *world.names)
+        health = await world.ask("n1", lambda api: api.admin.health_if_known())
+        assert health.verdict.troubles == dict.fromkeys(world.names, "stalled")
+
+    in_world(1, OPTIONS, scenario)

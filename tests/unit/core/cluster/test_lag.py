@@ -1,0 +1,52 @@
+from itertools import groupby
+
+import pytest
+
+from dynamo.core.cluster.lag import CHECK_INTERVAL_S, LagDetector
+
+QUICK = [0.01, 0.01]
+
+
+def verdicts(checks):
+    detector = LagDetector()
+    for at, (delay_s, peers_s) in enumerate(checks):
+        detector.check(delay_s, peers_s, at * CHECK_INTERVAL_S)
+        yield detector.is_lagging
+
+
+@pytest.mark.parametrize(
+    ("delay_s", "peers_s", "lags"),
+    [
+        (0.6, QUICK, True),
+        (0.4, QUICK, False),
+        (3, [1, 1], False),
+        (5, [1, 1], True),
+        (3, [3, 0.01, *QUICK], True),
+        (3, [3, 3, *QUICK], False),
+        (3, [None, 0.01], False),
+        (3, [0.01], False),
+        (3, [], False),
+    ],
+)
+def test_a_node_lags_only_far_behind_a_majority(delay_s, peers_s, lags):
+    assert [*verdicts([(delay_s, peers_s)] * 3)] == [False, False, lags]
+
+
+def test_short_delays_do_not_add_up():
+    assert not any(verdicts([(9, QUICK), (9, QUICK), (0, QUICK)] * 9))
+
+
+@pytest.mark.parametrize(
+    ("then", "lags"),
+    [((0.1, QUICK), False), ((1, [1, 1]), False), ((0.4, QUICK), True), ((1, [None] * 2), True)],
+)
+def test_a_node_recovers_only_if_it_clearly_keeps_up(then, lags):
+    assert [*verdicts([(1, QUICK)] * 3 + [then] * 20)][-1] is lags
+
+
+def test_each_relapse_doubles_the_probation_until_the_node_has_long_been_well():
+    well = [(0, QUICK)] * 400
+    bout = [(1, QUICK)] * 3 + well
+    runs = groupby(verdicts(bout * 7 + well * 3 + bout))
+    lagged_s = [len([*run]) * CHECK_INTERVAL_S for lags, run in runs if lags]
+    assert lagged_s == [5, 10, 20, 40, 80, 160, 160, 5]
