@@ -22,7 +22,7 @@ async def test_a_report_is_as_described_also_with_bytes_that_are_no_text(talk, n
     for _ in range(70 if name == "traffic" else 1):  # it samples one request in 16
         await talk.put("/buckets/b/keys/%FF", b"\xff", X_Riak_Meta_A="\udcff")
     told = await talk.get(f"/admin/{name}".format(bucket="b", key="%FF"))
-    assert (b"\\udcff" in told.body) == name.startswith(("traffic", "copies"))
+    assert (b"\\udcff" in told.body) == name.startswith(("traffic", "copies", "clocks"))
     content = DOCUMENT["paths"][f"/admin/{name}"]["get"]["responses"]["200"]["content"]
     schema = {**content["application/json"]["schema"], "components": DOCUMENT["components"]}
     report = json.loads(told.body.replace(b"\\udcff", b"?"))
