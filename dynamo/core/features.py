@@ -34,6 +34,9 @@ class Feature(enum.Enum):
     WINNING_DELETES = 4, "`--deletes win`"
 
     BOUND_CONTEXTS = 5, "a context that is bound to its key"
+    ORDERED_FLUSH = 5, "a flush that repeats no ordered update"
+    ORDERED_RENAME = 5, "a RENAME that deletes only what it has copied"
+    UNVERIFIED_KEYS = 5, "a stored list of replaced records"
 
     def __init__(self, level: int, title: str) -> None:
         self.level = level

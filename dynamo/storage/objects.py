@@ -45,6 +45,7 @@ from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal
 from dynamo.storage.tree_index import state_digest
+from dynamo.storage.unverified import UnverifiedKeys
 
 _TABLE = Table.OBJECTS
 
@@ -77,6 +78,7 @@ class ObjectStore(ObjectReader):
         minter: mints the dots of its writes.
         chunks: the chunks of the large collections.
         space: tracks the free disk space, and delays writes while it is low.
+        unverified: the keys whose lost records were replaced, perhaps by older states.
         on_written: called with the keys of each batch of writes that is coordinated here.
         is_flushed: whether a key is of a past generation, so that a merge need not store it.
     """
@@ -102,6 +104,7 @@ class ObjectStore(ObjectReader):
         self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES), owner)
         self.space = FreeSpace(engine)
         self.chunks = ChunkStore(engine, self._storage_key)
+        self.unverified = UnverifiedKeys(engine, self.is_lost)
         self._companions = [self.chunks, *companions, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
         self.is_flushed: Callable[[bytes], bool] = lambda _key: False
@@ -450,6 +453,8 @@ class ObjectStore(ObjectReader):
         if changes:
             followers: list[OnCommit] = []
             on_queued = [companion.along(changes, operations) for companion in self._companions]
+            if self._lost:
+                on_queued.append(self.unverified.along(changes, operations))
             self._engine.commit(operations, partial(self._ended, changes, followers))
             for queued in on_queued:
                 queued()

@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.errors import QuorumError
+from dynamo.errors import DynamoError, QuorumError
 from dynamo.storage.engine import DeleteRow, PutRow, Table
 from dynamo.storage.records import storage_key_of
 from tests.simulation.support.asking import get, key_of, put, seen_in
@@ -21,6 +21,7 @@ from tests.simulation.support.copies import (
     wrong_ledgers,
     wrong_trees,
 )
+from tests.simulation.support.restoring import dumped
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options, World, until
 
@@ -110,6 +111,33 @@ def test_a_replica_that_lost_its_record_does_not_vote_for_nothing() -> None:
     in_world(1, Options(settings=settings), scenario)
 
 
+def test_a_record_that_an_older_copy_has_replaced_counts_only_after_all_primaries_have_answered():
+    async def scenario(world):
+        key, strict = KEYS[0], ReadQuorum(n=3, r=2, sloppy=False)
+        await world.start_all()
+        await put(world, "n1", key, "old", WriteQuorum(n=3, w=3))
+        world.crash("n3")
+        await put(world, "n1", key, "new", WriteQuorum(n=3, w=2, sloppy=False))
+        world.crash("n1")
+        rot(world, "n2", [Table.OBJECTS])
+        await world.start("n3")
+        await until(lambda: world.node("n2").stores.objects.get(encode_key(key)), within_s=60)
+        world.crash("n2")
+        await world.start("n2")
+        await until(lambda: world.thinks("n2", "n3") == "up", within_s=10)
+        await get(world, "n2", KEYS[1], strict)
+        with pytest.raises(QuorumError):
+            await get(world, "n2", key, strict)
+        with pytest.raises(DynamoError, match="n2"):
+            await dumped(world, "n3")
+        await world.start_all()
+        await verified(world, "n2")
+        world.crash("n1")
+        assert seen_in(await get(world, "n2", key, strict)).values == {"old", "new"}
+
+    in_world(1, Options(nodes=3), scenario)
+
+
 async def written_to_n1_alone(world, key, value, **options):
     """n2 and n3 are down afterwards, and n1 has the value in its copy and in hints."""
     await world.start_all()
@@ -144,6 +172,7 @@ def test_a_write_without_siblings_replaces_what_only_a_hint_has_of_a_damaged_cop
         await put(world, "n1", key, "new", ALONE, conflicts=Conflicts.LATEST)
         await world.start_all()
         await until(lambda: not unsettled(world, [key]), within_s=60)
+        await verified(world, "n1")
         assert seen_in(await get(world, "n2", key, ReadQuorum(n=3, r=3))).values == {"new"}
 
     in_world(1, Options(nodes=3), scenario)
@@ -161,11 +190,16 @@ def test_a_record_whose_key_rots_costs_no_write() -> None:
         disk.apply(DeleteRow(Table.OBJECTS, storage_key))
         disk.apply(PutRow(Table.OBJECTS, storage_key[:-1] + bytes([storage_key[-1] ^ 1]), record))
         await put(world, first, key, "b", WriteQuorum(n=3, w=3))
+        await verified(world, first)
         state = await get(world, second, key, ReadQuorum(n=3, r=3))
         assert seen_in(state).values == {"a", "b"}
 
     settings = replace(Options().settings, hinted_handoff=False, anti_entropy=False)
     in_world(1, Options(settings=settings), scenario)
+
+
+async def verified(world, name):
+    await until(lambda: not world.node(name).stores.objects.unverified.keys, within_s=5)
 
 
 def rot(world: World, name: str, tables: Iterable[Table]) -> None:

@@ -68,6 +68,7 @@ class Replica(Part):
         self._cluster_ms = time.now_ms
         self._partitions = ctx.cluster.partitions
         self._refill = stores.refill
+        self._unverified = stores.objects.unverified.keys
         self._takes_writes = True
 
     def handlers(self) -> Handlers:
@@ -182,7 +183,10 @@ class Replica(Part):
             raise Outranked
         key, hint_for = request.key, _primary_of(request) if request.stands_in_for else None
         data = self._held(key, hint_for, request.version_only)
-        return CopyHeld(data, not request.stands_in_for and self._refill.may_lack(key))
+        return CopyHeld(data, not request.stands_in_for and self._may_lack(key))
+
+    def _may_lack(self, key: bytes) -> bool:
+        return key in self._unverified or self._refill.may_lack(key)
 
     def own_copy(self, key: bytes, version_only: bool = False) -> bytes | None:
         """The state or the clock of a key, or `MISSING`.
@@ -190,7 +194,7 @@ class Replica(Part):
         None if the key has to be asked for by `ReplicaGet`: the answer would not count for a read,
         or would have to wait for the disk.
         """
-        if self._refill.may_lack(key):
+        if self._may_lack(key):
             return None
         if self.fetcher.would_wait(key, version_only):
             return None
@@ -201,7 +205,7 @@ class Replica(Part):
 
     def own_copies(self, keys: Sequence[bytes], version_only: Sequence[bool]) -> list[bytes | None]:
         """`own_copy` for each key. The conditions that all keys share are checked once."""
-        is_plain = not self.fetcher.is_needed and self._refill.is_over
+        is_plain = not self.fetcher.is_needed and self._refill.is_over and not self._unverified
         if not is_plain or (states := self._objects.get_page(keys)) is None:
             return [*map(self.own_copy, keys, version_only)]
         self._counters.vnode_gets += len(keys)
@@ -255,7 +259,8 @@ class Replica(Part):
             raise
         page = KeysPage([], [], last)
         for key, state in found:
-            said = liveness(state, policy, now_ms) if state else Liveness.UNSETTLED
+            is_known = state and key not in self._unverified
+            said = liveness(state, policy, now_ms) if is_known else Liveness.UNSETTLED
             if said is not Liveness.DEAD:
                 page.keys.append(key)
             if said is not Liveness.LIVE:

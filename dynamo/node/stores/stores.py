@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.codec import decode_siblings
+from dynamo.core.features import Feature
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.core.siblings import EMPTY, Siblings
@@ -69,6 +70,7 @@ class Stores(Part):
         owner = f"{ctx.cluster.name}/{view.me}"
         self.objects = ObjectStore(engine, partition_of, ctx.rng, companions, owner)
         self.objects.is_flushed = view.generations.is_flushed
+        self.objects.unverified.may_store = lambda: view.level >= Feature.UNVERIFIED_KEYS.level
         self.hints = HintStore(
             engine,
             partition_of,

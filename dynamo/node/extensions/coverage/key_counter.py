@@ -175,7 +175,8 @@ class KeyCounter(Part):
         self, request: CountKeys, keys: list[bytes], states: list[bytes], rest: bytes
     ) -> KeysCounted:
         policy, now_ms = Conflicts(request.policy), self._time.now_ms()
-        page = KeysCounted(0, 0, not self._objects.has_lost, rest)
+        may_lack = self._objects.has_lost or self._objects.unverified.keys
+        page = KeysCounted(0, 0, not may_lack, rest)
         later = request.bucket + TAG_START
         for key, state in zip(keys, states, strict=True):
             said = liveness(state, policy, now_ms)

@@ -216,6 +216,8 @@ class _QueryPage:
 
     def _read(self, key: bytes) -> _LocalRows | None:
         """The index rows and digest of the local copy of a key; None if its record is damaged."""
+        if key in self._objects.unverified.keys:
+            return None
         if (state := self._objects.get(key)) is None:
             return None if self._objects.is_lost(key) else _LocalRows(NO_ROWS, UNSURE)
         self._read_bytes += len(state)

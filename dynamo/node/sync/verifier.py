@@ -1,0 +1,61 @@
+"""Compares a key whose record was lost with all its other primaries (`storage/unverified.py`).
+
+This is the refill of one key. A write that this node has acknowledged and lost may be on only one
+other primary, so fewer than all would not do.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from dynamo.core.metrics import Gauge, Metric
+from dynamo.errors import DynamoError
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Job, Part
+from dynamo.node.sync.state_puller import StatePuller
+from dynamo.node.tasks import woken
+from dynamo.storage.unverified import UnverifiedKeys
+
+RETRY_S: Final = 0.5
+
+
+class Verifier(Part):
+    """Lets replaced records count for reads again."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        unverified: UnverifiedKeys,
+        puller: StatePuller,
+        is_serving: Callable[[], bool],
+    ) -> None:
+        self._view = view
+        self._unverified = unverified
+        self._puller = puller
+        self._is_serving = is_serving
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"verify replaced records": self._step}
+
+    def metrics(self) -> Sequence[Metric]:
+        meaning = "replaced records that count for no read until all their replicas have answered"
+        return [Gauge("records_unverified", meaning, self._unverified.keys.__len__)]
+
+    async def _step(self) -> None:
+        keys, added = self._unverified.keys, self._unverified.added
+        await (woken(added, RETRY_S) if keys else added.wait())
+        added.clear()
+        for key in [*keys] if self._is_serving() else ():
+            with suppress(DynamoError):
+                await self._verify(key)
+
+    async def _verify(self, key: bytes) -> None:
+        view, keys = self._view, self._unverified.keys
+        primaries, losses = view.primaries(key), keys[key]
+        others = view.peers().intersection(primaries if view.me in primaries else ())
+        if not (primaries and others <= view.reachable):
+            return
+        for node in sorted(others):
+            await self._puller.pull(node, [key], is_refill=True)
+        if (primaries, losses) == (view.primaries(key), keys[key]):
+            self._unverified.remove(key)

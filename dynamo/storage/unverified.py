@@ -1,0 +1,63 @@
+"""The keys whose lost record was replaced by a state that may be older.
+
+The replacement can come from a replica that is behind, or from a write that found nothing to build
+on. So it counts for no read until it was compared with all other primaries
+(`node/sync/verifier.py`). A key is listed in the commit that replaces its record, so after a crash
+the disk has either the damage or the entry.
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
+from hashlib import sha256
+from typing import Final
+
+from dynamo.storage.companions import ObjectChange
+from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow, Table
+from dynamo.storage.records import after_prefix
+
+_PREFIX: Final = b"unverified/"
+
+
+class UnverifiedKeys:
+    """The list, in memory and in rows of `META`.
+
+    Attributes:
+        keys: each encoded key, with a number that rises whenever a lost record of it is replaced.
+        added: set when that happens.
+        may_store: whether the cluster's level allows entries on disk.
+    """
+
+    def __init__(self, engine: Engine, is_lost: Callable[[bytes], bool]) -> None:
+        self._engine = engine
+        self._is_lost = is_lost
+        rows = engine.scan(Table.META, _PREFIX, after_prefix(_PREFIX), sys.maxsize)
+        self.keys = {key: 0 for row, key in rows if row == _row_of(key)}
+        self.added = asyncio.Event()
+        self.may_store: Callable[[], bool] = lambda: True
+
+    def remove(self, key: bytes) -> None:
+        """Let a key count again. If the commit fails, it is compared again after a restart.
+
+        Raises:
+            Overloaded: too much waits for the disk.
+        """
+        self._engine.commit([DeleteRow(Table.META, _row_of(key))], lambda _error: None)
+        del self.keys[key]
+
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
+        """List the keys whose lost records these changes replace."""
+        keys = [change.key for change in changes if change.after and self._is_lost(change.key)]
+        if keys and self.may_store():
+            batch += [PutRow(Table.META, _row_of(key), key) for key in keys]
+        return partial(self._add, keys)
+
+    def _add(self, keys: Sequence[bytes]) -> None:
+        for key in keys:
+            self.keys[key] = self.keys.get(key, 0) + 1
+            self.added.set()
+
+
+def _row_of(key: bytes) -> bytes:
+    return _PREFIX + sha256(key).digest()
