@@ -40,12 +40,14 @@ class PopClient(NamedTuple):
         waiter: the front end ends it when the client disconnects.
         timeout_s: for each read and update.
         check: raises if the client has lost its grant while it waited.
+        probe: ends the waiter if the client has disconnected unnoticed.
     """
 
     waiter: Waiter
     memory: AnswerMemory
     timeout_s: float
     check: Callable[[], Awaitable[None] | None]
+    probe: Callable[[], None] = lambda: None
 
 
 class Pops:
@@ -138,6 +140,8 @@ class Pops:
         return None
 
     async def _pop_from(self, key: Key, request: PopRequest, client: PopClient) -> PopResult | None:
+        if request.wait_s:
+            client.probe()
         _require_present(client.waiter)
         steps, deadline_s = [(key, [request.operation])], self._clock_s() + client.timeout_s
         (outcome,) = await self._databases.run_all(steps, deadline_s, client.memory)

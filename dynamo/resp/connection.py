@@ -6,6 +6,7 @@ command is run, but its input is still taken, up to a bound; otherwise both side
 
 import asyncio
 import logging
+import select
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
@@ -264,8 +265,10 @@ class RedisConnection(asyncio.Protocol):
         await self._wakeup
 
     def _on_wait(self) -> None:
-        """Keep reading during a blocking pop, since only a read detects a disconnect."""
+        """Before each attempt of a blocking pop: look for a disconnect, and read on to see one."""
         assert self._session is not None
+        if self.client.waiter and _has_peer_closed(self._transport):
+            self.client.waiter.end()
         self._apply_backpressure(self._session)
         self._set_timer(STALL_S_MAX if self._counted_bytes else None)
         self._cancel_pop_if_closing()
@@ -342,6 +345,15 @@ class RedisConnection(asyncio.Protocol):
             self._read(True)
             with suppress(OSError):  # the client has gone
                 transport.write_eof()
+
+
+def _has_peer_closed(transport: asyncio.BaseTransport) -> bool:
+    """Ask the socket, since the event loop reports the end of input only after the input."""
+    if transport.is_closing() or (socket := transport.get_extra_info("socket")) is None:
+        return transport.is_closing()
+    poll = select.poll()
+    poll.register(socket.fileno(), getattr(select, "POLLRDHUP", select.POLLHUP))
+    return bool(poll.poll(0))
 
 
 def _socket_of(transport: asyncio.BaseTransport, now_s: float) -> SocketInfo:

@@ -24,10 +24,9 @@ async def _run(
     check = partial(logins.check, *login, row.needs_for(words), client.database, keys=0)
     if request.wait_s:
         client.waiter = waiter
-        client.on_wait()
     try:
         popped = await client.api.pops.pop(
-            request, PopClient(waiter, client.memory, TIMEOUT_S, check)
+            request, PopClient(waiter, client.memory, TIMEOUT_S, check, client.on_wait)
         )
     finally:
         client.is_closing |= waiter.is_ended

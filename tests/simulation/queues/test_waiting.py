@@ -174,3 +174,13 @@ def test_a_blocking_pop_whose_reply_is_lost_takes_no_second_job():
             await say(world, first, "RPUSH k one two")
             assert str(await say(world, second, "BLPOP k 5")).startswith("ERR outcome unknown")
             assert await say(world, first, "LRANGE k 0 -1") == ["two"]
+
+
+def test_a_waiter_whose_node_reaches_no_majority_of_its_key_gets_an_error():
+    @story(replace(THREE, nodes=5))
+    async def _(world, first, *others):
+        task = await waiting(world, first)
+        for other in others:
+            world.network.cut(first, other, Cut.REFUSE)
+            world.network.cut(other, first, Cut.REFUSE)
+        assert (await asyncio.wait_for(task, 10)).startswith("TRYAGAIN")

@@ -37,6 +37,15 @@ async def test_a_client_that_has_gone_takes_nothing(behind):
         assert replies == [1, b"1", None]
 
 
+async def test_a_client_that_has_gone_before_its_pop_is_read_takes_nothing():
+    async with front_end() as at, at.another() as worker:
+        await worker.ask("RPUSH", "q", 1)
+        worker.send(("BLPOP", "q", 0))
+        worker.writer.write_eof()
+        assert (await worker.read()).code == "TRYAGAIN"
+        assert await at.talk.ask("LPOP", "q") == b"1"
+
+
 async def test_replies_before_a_blocking_pop_come_at_once_and_commands_after_it_wait():
     async with front_end() as at, at.another() as worker:
         worker.send(("PING",), ("BRPOP", "a", "b", 0), ("LLEN", "b"))

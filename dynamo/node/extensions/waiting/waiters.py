@@ -7,6 +7,8 @@ wrong wake-up costs one empty pop. No wake-up is missed, for these reasons:
    node that has the ticket. Tickets follow when primaries fail, return or move.
 2. A primary wakes by what its copy holds (`wait_queues.py`), so a ticket may come after the push.
 3. Whenever a message fails, or a primary has lost the tickets, it is sent all of them again.
+4. While no majority can be reached, the waiter is woken at each renewal. Its pop then finds a way
+   through another node, or fails.
 
 All tickets of one node at one primary share a lease, so idle waiters cost one message for each
 peer and second, however many they are.
@@ -104,6 +106,7 @@ class Waiters(Part):
         self._loop = asyncio.get_running_loop()
         self._numbers = count()
         self._issued_tickets: dict[int, _IssuedTicket] = {}
+        self._without_majority: set[int] = set()
         self._feeds: dict[NodeId, _TicketFeed] = {}
         self._size_bytes = 0
         self._waiting_count = 0
@@ -150,6 +153,7 @@ class Waiters(Part):
             self._waiting_count -= 1
             for ticket in tickets:
                 self._withdraw(self._issued_tickets.pop(ticket.number))
+                self._without_majority.discard(ticket.number)
 
     def _wake(self, request: WakeTickets) -> Done:
         for issued in filter(None, map(self._issued_tickets.get, request.numbers)):
@@ -165,25 +169,28 @@ class Waiters(Part):
         The key is encoded again, because a flush of its bucket changes the encoding.
         """
         ticket = replace(issued.ticket, key=self._view.generations.encode(issued.key))
-        routed = issued._replace(
-            ticket=ticket, holders=self._ticket_holders(issued.key, ticket.key)
-        )
+        holders, are_majority = self._ticket_holders(issued.key, ticket.key)
+        if are_majority:
+            self._without_majority.discard(ticket.number)
+        else:
+            self._without_majority.add(ticket.number)
+        routed = issued._replace(ticket=ticket, holders=holders)
         self._issued_tickets[ticket.number] = routed
         if routed != issued:
             self._withdraw(issued)
             for node in routed.holders:
                 self._feed_to_change(node, ticket.number).tickets[ticket.number] = ticket
 
-    def _ticket_holders(self, key: Key, encoded: bytes) -> list[NodeId]:
-        """The first majority of the primaries that can be reached; all while the key moves."""
+    def _ticket_holders(self, key: Key, encoded: bytes) -> tuple[list[NodeId], bool]:
+        """The first majority of the reachable primaries (all in a move), and whether it is one."""
         properties = self._view.properties.of(Bucket(key.bucket_type, key.bucket))
         if properties is None:
-            return []
+            return [], False
         route = self._view.route(encoded, properties.n_val, sloppy=False)
         nodes = [node for node, _ in route.slots]
-        if route.preference.sets:
-            return nodes
-        return choose(majorities(route.preference.replica_sets), nodes)
+        needs = majorities(route.preference.replica_sets)
+        are_majority = all(need.got({*nodes}) >= need.count for need in needs)
+        return nodes if route.preference.sets else choose(needs, nodes), are_majority
 
     def _withdraw(self, issued: _IssuedTicket) -> None:
         for node in issued.holders:
@@ -211,6 +218,7 @@ class Waiters(Part):
                     self._route(self._issued_tickets[number])
                 if done % _ROUTED_AT_ONCE == 0:
                     await asyncio.sleep(0)
+        self._wake(WakeTickets(sorted(self._without_majority)))
 
     # -- sending ---------------------------------------------------------------------------------
 
