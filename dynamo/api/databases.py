@@ -8,17 +8,17 @@ from typing import Final
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.keys import AT_ONCE_MAX
 from dynamo.api.operations import Operations, Step, failure_of
+from dynamo.api.renames import Rename
 from dynamo.core.buckets import property_settings
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.datatypes.members.queries import EVERY_MEMBER, TOO_MANY
-from dynamo.core.datatypes.operations import LOOK, Delete, Look, Outcome, Restore
+from dynamo.core.datatypes.operations import LOOK, Delete, Outcome
 from dynamo.core.features import Feature
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.quorum import reads_all_writes
 from dynamo.core.reports.keyspace import KeyCount
-from dynamo.errors import BadRequest, DynamoError, NotPresent, NotReady, OutcomeUnknown
+from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.node import Node
 from dynamo.node.reports import keyspace
 from dynamo.node.reports.shared import SingleFlight
@@ -69,28 +69,8 @@ class Databases:
                 )
 
     async def rename(self, old: Key, new: Key, timeout_s: float, memory: AnswerMemory) -> None:
-        """Write the new key, with the expiry of the old one, and then delete the old one.
-
-        Raises:
-            NotPresent: the old key is missing.
-        """
-        deadline_s = self._clock_s() + timeout_s
-        (seen,) = await self.run_all([(old, [Look(EVERY_MEMBER)])], deadline_s, memory)
-        if seen.found is None:
-            raise NotPresent("no such key")
-        if old == new:
-            return
-        selected = seen.answer_to(EVERY_MEMBER)
-        if selected is not None and selected.is_too_large:
-            raise BadRequest(f"RENAME copies the key, and {TOO_MANY}; copy it in pages instead")
-        content = seen.found if selected is None else selected.as_part_of(seen.found)
-        (restored,) = await self.run_all([(new, [Restore(content)])], deadline_s)
-        if restored.refusal is not None:
-            raise BadRequest("the key holds a plain object, which cannot be renamed")
-        try:
-            await self.run_all([(old, [Delete()])], deadline_s)
-        except DynamoError as error:
-            raise OutcomeUnknown(f"the new key is written, the old may remain: {error}") from error
+        """See `Rename`."""
+        await Rename(self._node, self._operations, timeout_s, memory).run(old, new)
 
     async def scan(
         self,

@@ -27,6 +27,12 @@ Work: TypeAlias = KeyRequest[_T] | Coroutine[Any, Any, _T]
 AT_ONCE_MAX: Final = 64
 """The default for how many keys of one request may be in flight."""
 
+_RESERVED_FRACTION: Final = 1 / 8
+"""No write begins in this last part of a timeout, which is left for those under way.
+
+Otherwise a long pipeline would always begin one with no time to spare for a slower commit.
+"""
+
 _SLOW_READS_AT_ONCE_MAX: Final = 8  # concurrent slow-path reads of one request
 _KEY_REQUEST_STEPS: Final = 16  # the `WorkBudget` cost of starting one key request
 
@@ -54,7 +60,7 @@ class Keys:
             keys: may repeat.
             work: makes the request for an index of `keys`, given the seconds left. It is called
                 just before that request starts.
-            timeout_s: for all together. Work that has not begun by then fails definitely.
+            timeout_s: for all together. Work that has not begun in time fails definitely.
             is_read: whether an index is a read. Consecutive reads of a key share one result.
             order: required if work may raise `OutOfTurn`; such work is retried in its turn.
             at_once: how many keys may be in flight.
@@ -100,6 +106,7 @@ class _MultiKeyRun(Generic[_T]):
         # Lanes whose next request must wait to push or publish, by that request's index.
         self._waiting_lanes: dict[int, list[int]] = {}
         self._deadline_s = self._loop.time() + timeout_s
+        self._reserved_s = max(timeout_s, 0) * _RESERVED_FRACTION
         self._work_budget = WorkBudget()
         self._slow_read_slots = asyncio.Semaphore(_SLOW_READS_AT_ONCE_MAX)
         lanes: dict[Hashable, list[int]] = {}
@@ -141,9 +148,10 @@ class _MultiKeyRun(Generic[_T]):
         return count
 
     def _begin(self, lane: list[int]) -> None:
-        if (left_s := self._deadline_s - self._loop.time()) <= 0:
+        at, left_s = lane[-1], self._deadline_s - self._loop.time()
+        if left_s <= (0 if self._is_read(at) else self._reserved_s):
             raise DeadlineExceeded(definite=True)
-        work = self._work(at := lane[-1], left_s)
+        work = self._work(at, left_s)
         if isinstance(work, KeyRequest):
             work.is_timed, work.turns = at % AT_ONCE_MAX == 0, self._slow_read_slots
             work.owner = asyncio.current_task()

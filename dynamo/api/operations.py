@@ -201,7 +201,7 @@ def is_read(operations: Sequence[Operation]) -> bool:
 
 
 def _may_change(operations: Sequence[Operation]) -> bool:
-    return any(type(operation) not in (Look, CheckVersion) for operation in operations)
+    return any(not isinstance(operation, Look | CheckVersion) for operation in operations)
 
 
 def _queries_of(looks: Sequence[Operation]) -> list[MemberQuery]:

@@ -11,9 +11,10 @@ from dynamo.core.siblings import EMPTY
 from dynamo.core.stamps import OrderPosition, cluster_of, instant_of, term_ballot, term_of
 from dynamo.node.extensions.ordering.acceptor import Acceptor
 from dynamo.node.extensions.ordering.modes import UpdateMode, UpdateModes
-from dynamo.node.extensions.ordering.terms import Terms
+from dynamo.node.extensions.ordering.terms import Term, Terms
 from dynamo.node.extensions.updates import ordered
 from dynamo.node.extensions.updates.updater import Updater
+from dynamo.node.replica.replica import Replica
 from dynamo.storage.promises import PromiseStore
 from tests.planted.replacing import replaced
 
@@ -80,6 +81,21 @@ def own_copy_ignored():
         )
 
     return _instead(Updater, "apply", apply)
+
+
+def failed_write_is_forgotten():
+    """A term forgets its last write of a key as soon as no update of that key is under way."""
+
+    def leave(right, term, key):
+        term.failed_keys.clear()
+        right(term, key)
+
+    return _instead(Term, "leave", leave)
+
+
+def replaced_record_counts():
+    """Any state that replaces a damaged record repairs it."""
+    return _always(Replica, "_may_lack", False)
 
 
 def no_write_back():

@@ -64,10 +64,10 @@ class Draft(ListEditor):
     """The working copy of a key during an update, to which operations are applied one by one.
 
     Attributes:
-        version: returns the key's version before the update, for `CheckVersion`.
+        version: returns the key's version as of the operations so far, for `CheckVersion`.
     """
 
-    version: Callable[[], int] = int
+    version: Callable[["Draft"], int] = staticmethod(lambda _draft: 0)
 
     def saved(self) -> Callable[[], None]:
         """Take a snapshot of the draft, and return a function that rolls back to it."""
@@ -147,7 +147,7 @@ class Draft(ListEditor):
             case AddFloat():
                 return Result(0, self._add_float(operation))
             case CheckVersion(expected):
-                if expected not in (None, version := self.version()):
+                if expected not in (None, version := self.version(self)):
                     raise OperationRefused(Refusal.CHANGED, "the key has changed")
                 return Result(version)
             case Keep(kind, path):

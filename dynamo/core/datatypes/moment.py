@@ -26,6 +26,7 @@ class Moment(NamedTuple):
         is_ordered: the update is linearizable for its key, so no concurrent one is merged with it.
         forest: the chunks of the key; None where it can have none.
         stamping: the position of an ordered update in its key's order.
+        generation: that of the key (`core/generations.py`).
     """
 
     now_ms: int
@@ -38,3 +39,4 @@ class Moment(NamedTuple):
     is_ordered: bool = False
     stamping: OrderPosition | None = None
     forest: Forest | None = None
+    generation: int = 0

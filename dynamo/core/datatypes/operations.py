@@ -84,10 +84,19 @@ class AddFloat(_Operation, frozen=True):
 class CheckVersion(_Operation, frozen=True):
     """Checks the key's version, for WATCH. If it is not `expected`, the whole update is refused.
 
-    Result: the version, a number that changes whenever the key is written or expires.
+    Result: the version, a number that changes whenever the key is written, expires or is flushed.
     """
 
     expected: int | None = None
+
+
+class Hold(CheckVersion, frozen=True):
+    """A check by the RENAME `holder`, as the first operation of an update. It needs level 5.
+
+    Without `expected` it makes other ordered updates of the key wait, and with it lets them go on.
+    """
+
+    holder: int = 0
 
 
 class Append(_Operation, frozen=True):
@@ -312,6 +321,7 @@ Operation: TypeAlias = (
     | SetIfEqual
     | AddFloat
     | CheckVersion
+    | Hold
     | Append
     | Take
     | Delete

@@ -12,7 +12,7 @@ acknowledged any more. To drop it sooner would let one node's view of the time d
 """
 
 from collections.abc import Callable, Sequence
-from functools import reduce
+from functools import partial, reduce
 from operator import attrgetter
 from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias
@@ -164,7 +164,7 @@ def state_after_update(
         and moment.forest is not None
         and (moment.forest.has_paused or (not (old or update.operations) and bool(roots_in(state))))
     )
-    draft.version = found.version
+    draft.version = partial(found.version, replaced)
     results = _results(draft, update, bytes_max, run_script)
     if results and results[-1].refusal is not None and _ends(update, results[-1]):
         results = results[-1:] * len(update.operations)
@@ -256,9 +256,15 @@ class _StateBefore:
         """
         return reduce(join_contexts, [one.seen for one in self._versions], dict[Actor, int]())
 
-    def version(self) -> int:
-        """The key's version for WATCH: a hash of its version vector and of whether it expired."""
-        return hash64(pack((sorted(self.seen.items()), self.content is None)))[0]
+    def version(self, replaced: Context, draft: Draft) -> int:
+        """The version for WATCH: a hash of version vector, generation, and whether the key exists.
+
+        Once the draft has replaced the content, it is the version that the update will leave.
+        """
+        is_replaced, (actor, counter) = draft.content is not self.content, draft.dot
+        seen = {**replaced, actor: counter} if is_replaced else self.seen
+        hashed = hash64(pack((sorted(seen.items()), draft.content is None)))[0]
+        return hashed ^ self.moment.generation
 
     def is_written_anyway(self, draft: Draft, update: Update) -> bool:
         """Whether an update that has changed nothing writes a value."""

@@ -11,7 +11,9 @@ it is asked, and nothing repairs a copy unless a step says so. Steps are separat
     collect ab      after a spread, these collect the key if it is dead
     floor a         a has collected another key, of this instant
     restart a, wipe a, leave a, wait SECONDS, clocks SECONDS, loosen, tighten
-    withhold ab     these tell nobody their promises, so a later wipe or leave stays unfinished
+    withhold ab     these tell nobody promises or states, so a wipe, rot or leave stays unfinished
+    fill a, free a  the disk of a is full, or has space again
+    rot b           b's record of the key is damaged
     stored d        d must have a copy
     expect VALUE    the reply of the last command
 """
@@ -38,7 +40,9 @@ from dynamo.rpc.messages.replicas import (
     ReplicaPut,
     ReplicaPuts,
 )
+from dynamo.rpc.messages.sync import ReadStates
 from dynamo.rpc.peers import Peers
+from dynamo.storage.engine import Table
 from tests.planted.replacing import replaced
 from tests.simulation.ordering.keys import (
     LINEARIZABLE_READS,
@@ -74,8 +78,9 @@ def play(*schedules, seed=0):
     """The violations of some schedules, which run one after the other with a key each."""
     player = SchedulePlayer()
     options = replace(OPTIONS, nodes=3 + any("leave" in one for one in schedules))
+    logged = {"a write could not be stored" for one in schedules if "fill" in one}
     with replaced(Peers, "send", lambda send: lambda *call: player.send(send, *call)):
-        return in_world(seed, options, lambda world: player.run(world, schedules))
+        return in_world(seed, options, lambda world: player.run(world, schedules), excused=logged)
 
 
 def draw_schedule(seed):
@@ -141,7 +146,7 @@ class SchedulePlayer:
         is_write = kind in (ReplicaPut, ReplicaPuts)
         if self._ways is not None and kind in (ForwardUpdate, EndTerm):
             soon(on_reply, node, PeerUnreachable(f"{node} is being dialled"))
-        elif kind is ReadPromises and node in self._withholding:
+        elif kind in (ReadPromises, ReadStates) and node in self._withholding:
             soon(on_reply, node, PeerLost(f"the connection to {node} has ended"))
         elif self._ways is None or not (is_write or kind in (ReplicaGet, ReplicaGets)):
             go(on_reply)
@@ -217,6 +222,17 @@ class SchedulePlayer:
         await self._spread()
         for node in self._nodes(letters):
             await self._store(node, partial(_collect, encode_key(self._key.key)))
+
+    async def _fill(self, letter):
+        self._world.machines[self._names[letter]].disk.full = True
+
+    async def _free(self, letter):
+        self._world.machines[self._names[letter]].disk.full = False
+
+    async def _rot(self, letter):
+        world, name = self._world, self._names[letter]
+        row = world.node(name).stores.objects.storage_key(encode_key(self._key.key))
+        world.corrupt(name, Table.OBJECTS, row, world.rng("rot"))
 
     async def _floor(self, letter):
         await self._store(self._names[letter], _raise_floor)

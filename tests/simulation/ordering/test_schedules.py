@@ -16,6 +16,14 @@ CAUGHT_BY = [
     (bugs.update_takes_a_new_root, "a incr b? b, c set b b, release a"),
     (bugs.read_skipped, "a incr b b, c set b b, a incr b b"),
     (bugs.own_copy_ignored, "a incr b? b, a incr b b"),
+    (
+        bugs.failed_write_is_forgotten,
+        "a del b bc, fill a, a nx b b, a nx c c, free a, wait 2, a read b b",
+    ),
+    (
+        bugs.replaced_record_counts,
+        "a incr b bc, a incr b b, withhold a, rot b, repair c b, c incr b b",
+    ),
     (bugs.no_write_back, "a incr b -, a read b b, c read b b"),
     (bugs.no_restamp, f"{TWO_STRANDED}, a read c c"),
     (bugs.puts_pass_the_promise, "a incr b b?, c incr b b"),

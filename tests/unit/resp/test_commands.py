@@ -134,7 +134,7 @@ async def test_an_exec_with_an_argument_ends_its_multi():
         ({b"a": DEFINITE}, [("MULTI",), ("GET", "b"), ("INCR", "a"), ("EXEC",)], "TRYAGAIN"),
         ({b"a": DEFINITE}, [("MULTI",), ("INCR", "b"), ("INCR", "a"), ("EXEC",)], "ERR outcome"),
         ({b"a": DEFINITE}, [("RENAME", "old", "a")], "TRYAGAIN"),
-        ({b"old": DEFINITE}, [("RENAME", "old", "a")], "ERR outcome unknown"),
+        ({b"old": DEFINITE}, [("RENAME", "old", "a")], "TRYAGAIN"),
     ],
 )
 async def test_tryagain_is_said_only_if_nothing_can_have_changed(errors, commands, begins):

@@ -11,6 +11,7 @@ client is told that the outcome is unknown, so only one client gets the answer 6
     modes.py                 which updates are ordered, and which merge
     terms.py                 the coordinator: its terms and ballots
     acceptor.py              the replica: which ballots and stamps it admits
+    holds.py                 lets updates wait for a RENAME
     ../updates/ordered.py    the steps of one update
 
 The rules
@@ -22,7 +23,7 @@ The rules
    reads and writes of lower terms. So the update finds every write that earlier terms will ever
    acknowledge.
 3. An ordered update also builds on the earlier updates of its own term, which are in its
-   coordinator's copy.
+   coordinator's copy. A coordinator that has lost one of them, even a failed one, ends its term.
 4. A plain SET reads a majority through any primary, and gets a stamp above all stamps that it
    finds. Replicas refuse the SET if its stamp is not above their floor.
 5. A replica that drops a stamp raises its floor to it (`storage/promises.py`), and every new stamp
@@ -35,6 +36,8 @@ The rules
    too. So it replaces a value without a stamp only if a majority had that value when they admitted
    the ballot.
 8. Repair, hints and anti-entropy ignore promises, since their answers count towards no quorum.
+9. A replica that has lost its record of a key counts for no read of it, until it has compared the
+   key with all other primaries (`storage/unverified.py`).
 
 No rule relies on a clock. The floor follows the time only so that a SET which is stranded on one
 replica cannot take effect long after a later delete.

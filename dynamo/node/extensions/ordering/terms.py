@@ -19,6 +19,7 @@ from dynamo.errors import NotReady, StorageError
 from dynamo.node.calls import Send, call_all, committed
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.ordering.acceptor import Acceptor
+from dynamo.node.extensions.ordering.holds import Holds
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
@@ -33,6 +34,9 @@ The floor lags the cluster time by one or two steps.
 
 HANDOVER_S_MAX: Final = 0.5
 
+FAILED_KEYS_MAX: Final = 256
+"""A term ends rather than remember the failed writes of more keys."""
+
 
 class CannotCoordinate(NotReady):
     """This node cannot store its own promise, so the next primary has to coordinate."""
@@ -44,7 +48,9 @@ class Term:
     Attributes:
         name: the term's encoding in stamps.
         last_stamps: by key, the last stamp written in this term. Kept while the key has updates in
-            flight.
+            flight, or is among `failed_keys`.
+        failed_keys: those whose last write was not acknowledged, so that a read may miss it.
+        holds: the keys that are being renamed.
         is_over: no further update may be stamped in it.
     """
 
@@ -52,7 +58,9 @@ class Term:
         self.partition = partition
         self.name = name
         self.last_stamps: dict[bytes, bytes] = {}
+        self.holds = Holds()
         self.is_over = False
+        self.failed_keys: set[bytes] = set()
         self._running_updates: dict[bytes, int] = {}
         self._on_idle: dict[NodeId, Callable[[], None]] = {}
 
@@ -65,7 +73,10 @@ class Term:
         if others := self._running_updates.pop(key) - 1:
             self._running_updates[key] = others
             return
-        self.last_stamps.pop(key, None)
+        if key not in self.failed_keys:
+            self.last_stamps.pop(key, None)
+        elif len(self.failed_keys) > FAILED_KEYS_MAX:
+            self.is_over = True
         while self._on_idle and not self._running_updates:
             self._on_idle.popitem()[1]()
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from dynamo.core.codec import stamp_of
+from dynamo.core.datatypes.operations import CheckVersion, Hold, Update
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, Context, Siblings
 from dynamo.core.stamps import OrderPosition, cluster_of, highest_stamps, is_own, term_of
@@ -40,7 +41,9 @@ def take_ballot(terms: Terms, request: AnyUpdateRequest) -> bool:
         if (term := terms.current_term(request.encoded)) is None:
             return False
         attempt.read_condition = terms.ballot_in(term)
-        if not attempt.read_condition:
+        if (operations := request.change.operations) and type(operations[0]) is Hold:
+            attempt.hold = operations[0]
+        if not attempt.read_condition or (term.holds.by_key and _must_wait(request, term)):
             return False
         attempt.term = term
         term.enter(request.encoded)
@@ -102,8 +105,24 @@ def _check_term(terms: Terms, request: AnyUpdateRequest, term: Term, base: bytes
         terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
     if request.mode.is_stamped and base < term.last_stamps.get(request.encoded, b""):
         term.is_over = True  # the local copy lost a write (rule 3); a new term finds it (rule 2)
-    if not terms.is_current(term):
+    if not terms.is_current(term) or (term.holds.by_key and _must_wait(request, term)):
         raise Outranked
+
+
+def _must_wait(request: AnyUpdateRequest, term: Term) -> bool:
+    held, own = term.holds.by_key.get(request.encoded), request.attempt.hold
+    return held is not None and (own is None or own.holder != held.holder)
+
+
+def with_hold(request: AnyUpdateRequest, hold: Hold, position: OrderPosition) -> Update:
+    """Take the hold that an update of a RENAME asks for. Returns what is left to apply."""
+    update, term = request.change, request.attempt.term
+    assert term is not None, "`take_ballot` has found the hold"
+    if hold.expected is None:
+        term.holds.take(request.encoded, hold.holder, position.stamp)
+    elif term.holds.is_overwritten(request.encoded, position.base):
+        return Update((CheckVersion(),) * len(update.operations))
+    return update
 
 
 def _is_agreed(request: AnyUpdateRequest, found: Siblings) -> bool:
@@ -128,11 +147,16 @@ def _is_replicated(request: AnyUpdateRequest, dots: Context) -> bool:
     return bool(is_as_high) and clock.has_seen(dots)
 
 
-def release(request: AnyUpdateRequest) -> None:
-    """Stop counting an update as running in its term, once an attempt has ended."""
-    if (term := request.attempt.term) is not None:
-        request.attempt.term = None
-        term.leave(request.encoded)
+def end(request: AnyUpdateRequest, term: Term) -> None:
+    """Tell its term how an update has ended. Only one that has read a value keeps its hold."""
+    attempt, key = request.attempt, request.encoded
+    answered = attempt.updated if request.error is None and request.on_done else None
+    if (term.failed_keys or not answered) and term.last_stamps.get(key) == attempt.write_condition:
+        (term.failed_keys.discard if answered else term.failed_keys.add)(key)
+    if attempt.hold and not (answered and answered.results[-1].packed):
+        term.holds.release(key, attempt.hold.holder)
+    attempt.term = None
+    term.leave(key)
 
 
 async def begin_again(
@@ -143,7 +167,8 @@ async def begin_again(
     Raises:
         DeadlineExceeded: no time is left. The request had no effect (`definite`).
     """
-    release(request)
+    if request.attempt.term is not None:
+        request.attempt.term.leave(request.encoded)
     request.phase, request.state = QUEUED, EMPTY
     request.attempt = UpdateAttempt(
         replicated_version=request.attempt.replicated_version,

@@ -5,7 +5,7 @@ from typing import Any, TypeVar
 
 from msgspec import field
 
-from dynamo.core.datatypes.operations import Result, Update
+from dynamo.core.datatypes.operations import Hold, Result, Update
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Clock, Context, Siblings
@@ -24,6 +24,9 @@ class UpdateAttempt(WriteAttempt):
         settled_ms: see `Moment`.
         term: the term in which it reads and writes. Its `read_condition` is its ballot, and its
             `write_condition` its stamp.
+        hold: its first operation, if it belongs to a RENAME.
+        round_trip_s: how long a majority takes to answer (`Updater._time_read`).
+        is_read_timed: `round_trip_s` allows for its own read.
         replicated_version: a stamp under which a majority has stored the state with this clock.
         pauses_left: how often its work on a large collection may still yield to the event loop.
         updated: what it made of the key; `minted_by` is None if it changed nothing.
@@ -33,9 +36,12 @@ class UpdateAttempt(WriteAttempt):
     # Set on the way to ROUTED.
     settled_ms: int = 0
     term: Term | None = None
+    hold: Hold | None = None
+    round_trip_s: float = 0.0
     replicated_version: tuple[bytes, Clock] | None = None
 
     # Set when the update is applied, on the way to SENT or `Writing`.
+    is_read_timed: bool = False
     pauses_left: int = 4
     updated: UpdateOutcome | None = None
     minted_by: Actor | None = None

@@ -33,8 +33,9 @@ from dynamo.core.chunks.forest import Unfinished
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_clock, decode_context
-from dynamo.core.datatypes.operations import Result, Update
+from dynamo.core.datatypes.operations import Restore, Result, Update
 from dynamo.core.datatypes.versions import pack, unpacker
+from dynamo.core.features import Feature
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import (
@@ -205,6 +206,12 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
             settles = True
         return FallbackReason.EXPIRY if settles else None
 
+    def may_repeat(self, request: AnyUpdateRequest) -> bool:
+        if not request.mode.is_stamped or self._view.level < Feature.ORDERED_FLUSH.level:
+            return True
+        copies_flushed_key = Restore in map(type, request.change.operations)
+        return getattr(request.error, "definite", False) and not copies_flushed_key
+
     def rekey(self, request: AnyUpdateRequest) -> None:
         if request.session:
             request.known = request.session.covering_context(request.encoded, {})
@@ -252,7 +259,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
 
     def end(self, request: AnyUpdateRequest) -> None:
         if request.attempt.term is not None:
-            ordered.release(request)
+            ordered.end(request, request.attempt.term)
         if request.error is not None:
             return
         if (updated := request.attempt.updated) is not None:

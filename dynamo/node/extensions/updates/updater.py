@@ -25,10 +25,10 @@ from dynamo.core.datatypes.operations import (
 from dynamo.core.datatypes.updates import RunScript
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.features import Feature
-from dynamo.core.ids import Actor
+from dynamo.core.ids import TAG_BYTE, Actor, generation_of
 from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities, majority
 from dynamo.core.siblings import Siblings, join_contexts
-from dynamo.errors import DynamoError, OutcomeUnknown, QuorumError, RequestError
+from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, QuorumError, RequestError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.collections.forests import KeyForests
 from dynamo.node.extensions.ordering.modes import UpdateMode, UpdateModes
@@ -98,6 +98,7 @@ class Updater:
         self._terms = terms
         self._forests = forests
         self._run_script = run_script
+        self._last_read_s = 0.0
 
     def begin_read(self, request: AnyUpdateRequest) -> None:
         """Set the times that depend on when an update's read starts.
@@ -105,6 +106,7 @@ class Updater:
         These are the deadline for sending its state, and the time up to which expiries are final.
         """
         request.attempt.sends_until_s = self._clock_s() + self._stragglers_s_max
+        request.attempt.round_trip_s = self._last_read_s
         if not request.mode.is_stamped:
             passed_ms = self._time.passed_ms() - updates.SETTLED_MS
             request.attempt.settled_ms = self._view.regions.settled_ms(request.encoded, passed_ms)
@@ -178,6 +180,8 @@ class Updater:
     ) -> Siblings:
         """The state of a key after an update that has read `request.state`. It may run twice."""
         time, update, before = self._time, request.change, held.merge(request.state)
+        has_flushes = self._view.generations.known or TAG_BYTE in request.encoded
+        generation = self._generation_of(request.encoded) if has_flushes else 0
         needs_time = time.why_unsynchronised and (
             updates.expires_by(before, NEVER_MS) or any(map(names_an_instant, update.operations))
         )
@@ -195,6 +199,10 @@ class Updater:
             if request.attempt.read_condition
             else None
         )
+        if stamping is not None:
+            self._time_read(request.attempt, since_read_s)
+            if request.attempt.hold:
+                update = ordered.with_hold(request, request.attempt.hold, stamping)
         if stamping is not None or not keeps_resets(
             self._view, request.encoded, request.read, request.write
         ):
@@ -210,6 +218,7 @@ class Updater:
             stamping is not None,
             stamping,
             forest=forest,
+            generation=generation,
         )
         if forest is not None:
             minted_count = self._minted_count_for(
@@ -218,6 +227,8 @@ class Updater:
         updated = updates.state_after_update(
             before, actor, minted_count, update, moment, self._siblings_bytes_max, self._run_script
         )
+        if updated.is_stamped:
+            self._require_time(request)
         if updated.has_won and share is not None:
             regions.check_conditional_writes(request.encoded)
         if forest is not None and (forest.made or forest.has_resumed):
@@ -228,6 +239,34 @@ class Updater:
             updated.state is before and stamping is not None and stamping.is_agreed
         )
         return updated.state
+
+    def _generation_of(self, key: bytes) -> int:
+        """The generation of an encoded key. Refuses a flushed one, so the update is retried."""
+        bucket, generation = generation_of(key)
+        if (known := self._view.generations.known.get(bucket)) and generation < known.number:
+            flushed = RequestError("the bucket was flushed meanwhile; try again")
+            flushed.definite = True
+            raise flushed
+        return generation
+
+    def _time_read(self, attempt: UpdateAttempt, read_s: float) -> None:
+        """Estimate a round trip by an update's read, and by the last that ended before it began.
+
+        The shorter one counts, so that a stall which is over refuses nothing.
+        """
+        if not attempt.is_read_timed:
+            attempt.round_trip_s = min(attempt.round_trip_s, read_s)
+            attempt.is_read_timed, self._last_read_s = True, read_s
+
+    def _require_time(self, request: AnyUpdateRequest) -> None:
+        """Refuse to store an update whose answer would be late, since a pop would lose its job.
+
+        A forwarded one needs a second round trip: half for the reply, and half because its deadline
+        does not allow for the way here (`rpc/transit.py`).
+        """
+        needed_s = request.attempt.round_trip_s * (2 if request.forwarded else 1)
+        if self._clock_s() + needed_s >= request.deadline_s:
+            raise DeadlineExceeded("too little time was left to store the update", definite=True)
 
     def _minted_count_for(
         self, forest: Forest, before: Siblings, own: tuple[Actor, int, float]

@@ -1,0 +1,123 @@
+"""RENAME: read the old key, write its content and expiry to the new key, and delete the old key.
+
+In a strict database it has one place in the order of each key:
+
+1. It deletes only the version that it has copied, as an EXEC after WATCH would.
+2. Other updates of the old key wait meanwhile (`node/extensions/ordering/holds.py`). A plain SET
+   does not. It comes after the RENAME, which then has nothing left to delete.
+3. If the old key has changed anyway, the RENAME starts again. It replaces its first copy only if
+   nobody has changed that, or a job could be popped from both copies.
+4. It writes only in the generation that it has read. So it comes before a flush that overtakes it.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.operations import Operations, failure_of
+from dynamo.core.datatypes.content import Content, Kind
+from dynamo.core.datatypes.members.queries import EVERY_MEMBER, TOO_MANY
+from dynamo.core.datatypes.operations import (
+    LOOK,
+    CheckVersion,
+    Delete,
+    Hold,
+    Look,
+    Operation,
+    Outcome,
+    Restore,
+)
+from dynamo.core.features import Feature
+from dynamo.core.ids import Key
+from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
+from dynamo.node.node import Node
+
+
+class Rename:
+    """One RENAME."""
+
+    def __init__(
+        self, node: Node, operations: Operations, timeout_s: float, memory: AnswerMemory
+    ) -> None:
+        self._node = node
+        self._operations = operations
+        self._memory = memory
+        self._clock_s = asyncio.get_running_loop().time
+        self._deadline_s = self._clock_s() + timeout_s
+        self._copy_version: int | None = None  # None until the new key is written
+
+    async def run(self, old: Key, new: Key) -> None:
+        """Rename a key. Raises `NotPresent` if it is missing."""
+        node = self._node
+        try:
+            if old == new:
+                _found_in(*await self._apply(old, LOOK))
+            elif old[:2] in node.modes.strict and node.view.level >= Feature.ORDERED_RENAME.level:
+                await self._run_ordered(old, new, holder=node.ctx.rng.getrandbits(62))
+            else:
+                [seen] = await self._apply(old, Look(EVERY_MEMBER))
+                await self._apply(new, Restore(_content_in(seen)))
+                self._copy_version = 0
+                await self._apply(old, Delete())
+        except DynamoError as error:
+            if self._copy_version is None:
+                raise
+            raise OutcomeUnknown(f"the new key is written, the old may remain: {error}") from error
+
+    async def _run_ordered(self, old: Key, new: Key, holder: int) -> None:
+        generations = self._node.view.generations
+        encoded = generations.encode(old)
+        while True:
+            version, seen = await self._apply(old, Hold(None, holder), Look(EVERY_MEMBER))
+            if self._copy_version is None and not generations.is_current(encoded):
+                encoded = generations.encode(old)  # it may have read either generation
+                continue
+            found, release = _found_in(seen), Hold(version.number, holder)
+            try:
+                await self._copy(new, _content_in(seen), encoded)
+            except DynamoError:
+                with suppress(DynamoError):
+                    await self._apply(old, release)
+                if generations.is_current(encoded):
+                    raise
+                return
+            _, deleted = await self._apply(old, release, Delete())
+            if deleted.refusal is None or not generations.is_current(encoded):
+                return
+            if found.end_ms <= self._node.time.now_ms():
+                _, left = await self._apply(old, CheckVersion(), LOOK)
+                if left.found is None:  # both keys have expired
+                    return
+            self._memory.release()
+
+    async def _copy(self, new: Key, content: Content, encoded_old: bytes) -> None:
+        if not self._node.view.generations.is_current(encoded_old):
+            return
+        unchanged = CheckVersion(self._copy_version)
+        *_, after = await self._apply(new, unchanged, Restore(content), CheckVersion())
+        if after.refusal is not None:
+            raise OutcomeUnknown("other clients have changed both keys")
+        self._copy_version = after.number
+
+    async def _apply(self, key: Key, *operations: Operation) -> Sequence[Outcome]:
+        steps, left_s = [(key, operations)], self._deadline_s - self._clock_s()
+        [done] = await self._operations.run(steps, left_s, self._memory)
+        if isinstance(done, DynamoError):
+            raise failure_of(steps, [done]) or done
+        return done
+
+
+def _found_in(seen: Outcome) -> Content:
+    if (found := seen.found) is None:
+        raise NotPresent("no such key")
+    return found
+
+
+def _content_in(seen: Outcome) -> Content:
+    found, selected = _found_in(seen), seen.answer_to(EVERY_MEMBER)
+    if found.kind is Kind.OBJECT:
+        raise BadRequest("the key holds a plain object, which cannot be renamed")
+    if selected is not None and selected.is_too_large:
+        raise BadRequest(f"RENAME copies the key, and {TOO_MANY}; copy it in pages instead")
+    return found if selected is None else selected.as_part_of(found)
