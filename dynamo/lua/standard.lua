@@ -146,8 +146,9 @@ function globals.unpack(...)
   first = first == nil and 1 or int_at("unpack", 2, ...)
   last = last == nil and #t or int_at("unpack", 3, ...)
   if first > last then return end
-  if last - first >= VALUES_MAX - 3 then fail("too many results to unpack") end
-  return unpack(t, first, last)
+  local given = select("#", ...) -- the arguments share the stack with the results, so add none
+  if last - first >= VALUES_MAX - given then fail("too many results to unpack") end
+  return unpack(unpack({ t, first, last }, 1, given))
 end
 
 local tables = with(table, "concat getn maxn setn", {})

@@ -175,6 +175,16 @@ def test_the_libraries_look_as_in_redis(port):
     require_same(port, map(shown, split(EXPRESSIONS)))
 
 
+def test_unpack_gives_as_many_values_as_in_redis(port):
+    table = "(function() local t = {} for i = 1, %d do t[i] = i end return t end)()"
+    calls = [
+        f"select('#', 'rpush', 'k', unpack({table % count}{rest}))"
+        for count in range(7996, 8002)
+        for rest in ("", ", 1", ", 2", ", nil, nil", f", 1, {count}", ", 1, nil, 0")
+    ]
+    require_same(port, map(shown, calls))
+
+
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_a_table_becomes_the_same_reply_as_in_redis(port, protocol):
     require_same(port, [f"return {reply}" for reply in split(REPLIES)], protocol)

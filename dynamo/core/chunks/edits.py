@@ -40,16 +40,20 @@ def edit_steps(
     while waiting:
         yield
         parent, digit, edits = waiting.pop()
-        chunk = forest.load(ref.id) if (ref := parent.get(digit)) else LeafChunk({})
+        chunk = forest.load(ref) if (ref := parent.get(digit)) else LeafChunk({})
         slots: _Slots = {}
-        if isinstance(chunk, LeafChunk):
+        if isinstance(chunk, LeafChunk) and not (ref and _stays(forest, ref, chunk, edits)):
             items = _applied(chunk.items, edits)
             if (size_bytes := _size_bytes(items)) <= forest.leaf_bytes or len(items) == 1:
                 parent[digit] = _leaf(forest, items, size_bytes)
                 continue
             edits = _in_order(items)
             path = _common(edits[0][0], edits[-1][0])
-        elif edits[0][0].startswith(chunk.path) and edits[-1][0].startswith(chunk.path):
+        elif (
+            isinstance(chunk, InnerChunk)
+            and edits[0][0].startswith(chunk.path)
+            and edits[-1][0].startswith(chunk.path)
+        ):
             path, slots = chunk.path, dict(chunk.slots)
         else:
             path = _common(_common(chunk.path, edits[0][0]), edits[-1][0])
@@ -70,12 +74,22 @@ def _in_order(changes: Mapping[bytes, bytes | None]) -> list[_Edit]:
     return [(path_of(key), key, changes[key]) for key in sorted(changes)]
 
 
+def _stays(forest: Forest, ref: Ref, leaf: LeafChunk, edits: list[_Edit]) -> bool:
+    """Whether a leaf has one large item that only gets neighbours, and need not be made again."""
+    is_large = ref.count == 1 and ref.size_bytes > forest.leaf_bytes
+    return is_large and not any(key in leaf.items for _, key, _ in edits)
+
+
 def _common(one: str, other: str) -> str:
-    """The longest common prefix of two paths."""
-    for at, (ours, theirs) in enumerate(zip(one, other, strict=False)):
-        if ours != theirs:
-            return one[:at]
-    return min(one, other)
+    """The longest common prefix of two paths, by bisection: they can have millions of digits."""
+    low, high = 0, min(len(one), len(other))
+    while low < high:
+        middle = (low + high + 1) // 2
+        if one[low:middle] == other[low:middle]:
+            low = middle
+        else:
+            high = middle - 1
+    return one[:low]
 
 
 def _applied(old: dict[bytes, bytes], edits: list[_Edit]) -> dict[bytes, bytes]:

@@ -11,6 +11,7 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol, TypeVar, cast
 
+from dynamo.core.chunks.budget import TOO_MUCH_WORK, Budget
 from dynamo.core.chunks.chunk import (
     ChunkId,
     InnerChunk,
@@ -22,7 +23,7 @@ from dynamo.core.chunks.chunk import (
 )
 from dynamo.core.chunks.heads import Tries
 from dynamo.core.ids import Actor
-from dynamo.errors import ChunksMissing, NotReady
+from dynamo.errors import BadRequest, ChunksMissing, NotReady
 
 LEAF_BYTES: Final = 2048
 """The size limit of a leaf with several items.
@@ -38,6 +39,7 @@ _UNUSED_PROGRESS_MAX: Final = 4
 _LOAD_STEPS: Final = 10
 _MAKE_STEPS: Final = 30
 _BYTES_PER_STEP: Final = 256
+_LOADED_BYTES_PER_STEP: Final = 384
 
 
 class ChunkSource(Protocol):
@@ -103,8 +105,10 @@ class Forest:
         made: the new chunks, also those that a later change has replaced. A caller may remove
             those that `source` finds.
         steps: the work since the last pause.
+        budget: limits `load` while an update applies its operations.
         progress: the state of long work, kept for the request's next attempt.
-        searched: for each text searched for, whether each visited subtree contains it.
+        searched: for each text searched for, whether each visited subtree contains it; for a leaf
+            of that text alone, the element's name.
         has_paused: whether any work has raised `Unfinished`.
         has_resumed: whether this attempt has reused earlier progress.
         is_editing: paused work needs chunks in `made` that no root reaches yet.
@@ -114,6 +118,7 @@ class Forest:
             used.
     """
 
+    budget: Budget | None = None
     is_editing = False
     pauses_commands = True
     minted: tuple[Actor, int, float] | None = None
@@ -127,16 +132,30 @@ class Forest:
         self.made: dict[ChunkId, tuple[bytes, TrieChunk]] = {}
         self.steps = self._pausable_steps = 0
         self.progress: dict[Hashable, RewriteProgress] = {}
-        self.searched: dict[bytes, dict[ChunkId, bool]] = {}
+        self.searched: dict[bytes, dict[ChunkId, bool | bytes]] = {}
         self.has_paused = self.has_resumed = False
         self._calls: Counter[Hashable] | None = None
 
-    def load(self, chunk_id: ChunkId) -> TrieChunk:
-        """A chunk, which the caller must not change. Raises `ChunksMissing` or `CodecError`."""
-        self.steps += _LOAD_STEPS
-        if (made := self.made.get(chunk_id)) is not None:
-            return made[1]
-        return self.source.load(chunk_id)
+    def load(self, ref: Ref) -> TrieChunk:
+        """A chunk, which the caller must not change.
+
+        Raises `ChunksMissing` or `CodecError`, and `BadRequest` if the `budget` is spent.
+        """
+        made = self.made.get(ref.id)
+        self.steps += 1 if made else _LOAD_STEPS
+        if ref.count == 1:  # other leaves are small, so the steps limit their bytes too
+            self._charge(ref.id, ref.size_bytes)
+        if self.budget is not None and self.steps > self.budget.steps_max:
+            raise BadRequest(TOO_MUCH_WORK)
+        chunk = made[1] if made else self.source.load(ref.id)
+        if type(chunk) is InnerChunk and len(chunk.path) > LEAF_BYTES:  # no reference tells this
+            self._charge(ref.id, len(chunk.path) // 2)
+        return chunk
+
+    def _charge(self, chunk_id: ChunkId, size_bytes: int) -> None:
+        self.steps += size_bytes // _LOADED_BYTES_PER_STEP
+        if self.budget is not None:
+            self.budget.charge(chunk_id, size_bytes)
 
     def make(self, chunk: TrieChunk, count: int, size_bytes: int) -> Ref:
         """Add a chunk. `count` and `size_bytes` are the totals of the items below it."""
@@ -193,11 +212,15 @@ class Forest:
     def run(
         self, work: Iterator[None], progress: RewriteProgress, *, may_pause: bool = True
     ) -> None:
-        """Run `work` to its end, or raise `Unfinished` once it exceeds its budget of steps.
+        """Run `work` to its end, or raise `Unfinished` once it exceeds its slice.
 
-        `work` yields wherever it can pause.
+        `work` yields wherever it can pause, and holds only a few chunks at a time. So the `budget`
+        counts only its steps, and does not end it once it has begun.
         """
-        # The budget doubles every second pause, so the work ends even if its inputs keep changing.
+        if (budget := self.budget) is not None and self.steps > budget.steps_max:
+            raise BadRequest(TOO_MUCH_WORK)
+        self.budget = None
+        # The slice doubles every second pause, so the work ends even if its inputs keep changing.
         start = self.steps - self._pausable_steps
         steps_max = start + (SLICE_STEPS << progress.pauses // 2) if may_pause else math.inf
         for _ in work:
@@ -206,7 +229,7 @@ class Forest:
                 self.has_paused = True
                 self._drop_unused_progress()
                 raise Unfinished(self, self._slices(work))
-        self._pausable_steps = self.steps - start
+        self._pausable_steps, self.budget = self.steps - start, budget
 
     def collected(self, name: Hashable, inputs: Sequence[Tries], items: Iterator[_T]) -> list[_T]:
         """Collect `items` into a list, as work that can pause by raising `Unfinished`.

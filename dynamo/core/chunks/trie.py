@@ -45,7 +45,7 @@ def count_below(forest: Forest, trie: Trie, key: bytes) -> int:
     """How many keys are lower than this one."""
     path, count = path_of(key), 0
     while trie is not None:
-        if isinstance(chunk := forest.load(trie.id), LeafChunk):
+        if isinstance(chunk := forest.load(trie), LeafChunk):
             return count + bisect_left(list(chunk.items), key)
         if not path[:-1].startswith(chunk.path):
             return count + (trie.count if path > chunk.path else 0)
@@ -61,7 +61,7 @@ def items_from(forest: Forest, trie: Trie, rank: int = 0) -> Iterator[_Pair]:
     while waiting:
         if rank >= (ref := waiting.pop()).count:
             rank -= ref.count
-        elif isinstance(chunk := forest.load(ref.id), LeafChunk):
+        elif isinstance(chunk := forest.load(ref), LeafChunk):
             yield from islice(chunk.items.items(), rank, None)
             rank = 0
         else:
@@ -111,7 +111,7 @@ def reaches(source: ChunkSource, root: ChunkId, chunk_id: ChunkId, path: str) ->
 def _leaf_for(forest: Forest, trie: Trie, key: bytes) -> dict[bytes, bytes]:
     path = path_of(key)
     while trie is not None:
-        if isinstance(chunk := forest.load(trie.id), LeafChunk):
+        if isinstance(chunk := forest.load(trie), LeafChunk):
             return chunk.items
         trie = chunk.towards(path)
     return {}
@@ -119,7 +119,7 @@ def _leaf_for(forest: Forest, trie: Trie, key: bytes) -> dict[bytes, bytes]:
 
 def _rest(forest: Forest, left: Ref, right: Ref) -> tuple[list[_Pair], list[_Pair]] | None:
     """The items unique to each of two leaves, in descending order; None unless both are leaves."""
-    one, other = forest.load(left.id), forest.load(right.id)
+    one, other = forest.load(left), forest.load(right)
     if not (isinstance(one, LeafChunk) and isinstance(other, LeafChunk)):
         return None
     ours, theirs = set(one.items.items()), set(other.items.items())
@@ -128,6 +128,6 @@ def _rest(forest: Forest, left: Ref, right: Ref) -> tuple[list[_Pair], list[_Pai
 
 def _parts(forest: Forest, ref: Ref) -> Iterator[Ref | _Pair]:
     """The items or children of a chunk, the last one first."""
-    if isinstance(chunk := forest.load(ref.id), LeafChunk):
+    if isinstance(chunk := forest.load(ref), LeafChunk):
         return reversed(chunk.items.items())
     return reversed(chunk.slots.values())

@@ -8,8 +8,8 @@ share one rewrite.
 from collections.abc import Iterator, Sequence
 from copy import copy
 from functools import partial
-from itertools import groupby
-from typing import Final
+from itertools import accumulate, groupby
+from typing import Final, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -64,7 +64,7 @@ def may_be_bulk(draft: Draft, update: op.Update) -> bool:
 
 
 def extra_time_s(operations: Sequence[Operation]) -> float:
-    """How much longer than usual an update may take, since it names thousands of members.
+    """How much longer than usual an update may take, since it names or draws many members.
 
     Pushes get no more time: they are quick, and a client that gives up would repeat them.
     """
@@ -72,6 +72,8 @@ def extra_time_s(operations: Sequence[Operation]) -> float:
     for operation in operations:
         if type(operation) in _BY_NAME:
             count += _count(operation)
+        elif type(operation) is op.Pop and operation.kind is Kind.SET:
+            count += operation.count
     return min(count * _MEMBER_S, _EXTRA_S_MAX) if count > 0 else 0.0
 
 
@@ -80,7 +82,8 @@ def _group_of(operation: Operation, update: op.Update) -> tuple[Kind | None, boo
 
     The data type is None if the operation cannot be split by member.
 
-    Removals are kept apart, since a key that becomes empty loses its expiry.
+    Removals are kept apart, since a key that becomes empty loses its expiry. For pushes, the second
+    value is the end of the list.
     """
     match operation:
         case op.Add() | op.Assign(only_if_missing=False):
@@ -92,7 +95,7 @@ def _group_of(operation: Operation, update: op.Update) -> tuple[Kind | None, boo
         case op.Remove() if update.is_atomic or not operation.must_exist:
             return operation.kind, True
         case op.PushElements(only_if=None):
-            return Kind.LIST, False
+            return Kind.LIST, operation.at_end
     return None, False
 
 
@@ -138,7 +141,7 @@ def _is_bulk(draft: Draft, kind: Kind, operations: Sequence[Operation], *, remov
     if not can_name(sum(counts), len(content.root.children) if content else 0):
         return False
     if kind is Kind.LIST:  # pushed elements are adjacent, so they touch few chunks
-        return draft.moment.is_ordered and not forest.refusal and max(counts) > PLAIN_AT_ONCE_MAX
+        return draft.moment.is_ordered and not forest.refusal and sum(counts) > PLAIN_AT_ONCE_MAX
     if content is not None and is_chunked(content.root):
         return sum(counts) > AT_ONCE_MAX
     return not (removes or forest.refusal) and max(counts) > PLAIN_AT_ONCE_MAX
@@ -147,16 +150,15 @@ def _is_bulk(draft: Draft, kind: Kind, operations: Sequence[Operation], *, remov
 def _applied(
     draft: Draft, kind: Kind, operations: Sequence[Operation], update: op.Update
 ) -> list[Result]:
-    forest, results = draft.moment.forest, []
+    forest = draft.moment.forest
     assert forest is not None
     if kind is not Kind.LIST:
         return _rewrite(draft, kind, operations, update, forest)
-    for push in operations:
-        assert type(push) is op.PushElements
-        length, texts = draft.positioned(push.texts, at_end=push.at_end)
-        _rewrite(draft, kind, [op.Assign(kind, texts)], update, forest)
-        results.append(Result(length + len(texts)))
-    return results
+    pushes = cast(Sequence[op.PushElements], operations)
+    texts = [text for push in pushes for text in push.texts]
+    length, named = draft.positioned(texts, at_end=pushes[0].at_end)
+    _rewrite(draft, kind, [op.Assign(kind, named)], update, forest)
+    return [Result(length + count) for count in accumulate(map(_count, pushes))]
 
 
 def _restored(draft: Draft, operation: Operation, update: op.Update) -> Result | None:

@@ -1,8 +1,8 @@
 """Edits a key's entries during one update. Operations on the whole key are in `draft.py`."""
 
 from collections.abc import Collection, Iterable
-from itertools import islice
 
+from mmh3 import hash128
 from msgspec.structs import replace
 
 from dynamo.core.datatypes import hyperloglog, sorted_sets
@@ -20,8 +20,9 @@ from dynamo.core.datatypes.content import (
 )
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked
 from dynamo.core.datatypes.members.order import ChunkedOrder, MemberOrder, order_of
-from dynamo.core.datatypes.members.queries import SELECTED_MAX, TOO_MANY
-from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS
+from dynamo.core.datatypes.members.queries import TOO_MANY, AtRandom, InRange
+from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS, without_names
+from dynamo.core.datatypes.members.selector import select
 from dynamo.core.datatypes.merging import large
 from dynamo.core.datatypes.merging.trees import has_removed, without
 from dynamo.core.datatypes.moment import Moment
@@ -60,7 +61,7 @@ class Editor:
         has_claims: whether the update has made a conditional write (`Claim`).
         claims_texts: store each assignment as a `Claim`, because it depends on what a script has
             read.
-        ranked: how many members the update has sorted or picked from, to limit its work.
+        ranked: how many members the update has sorted, to limit its work.
     """
 
     def __init__(
@@ -81,7 +82,7 @@ class Editor:
         self.dot = dot
         self.moment = moment
         self.is_changed = self.has_deleted = self.has_claims = self.claims_texts = False
-        self.ranked = 0
+        self.ranked = self._draws = 0
         self._context = context
         self._ending = ending or _no_early_expiry
 
@@ -238,20 +239,32 @@ class Editor:
 
     def _pop(self, pop: Pop) -> Result:
         order = self._order(root := self._find(pop.kind), pop.kind)
-        # A small set is sorted by name, so a range of its ranks would not be a random choice.
-        if pop.kind is Kind.SET and not is_chunked(root):
-            names = sorted_sets.drawn(root, pop.count, self.dot)
-            packed = sorted_sets.packed(pop.kind, {name: root.children[name] for name in names})
-            return Result(self._remove(Remove(pop.kind, tuple(names))), packed)
-        ranks = sorted_sets.to_pop(len(order), pop, self.dot)
-        if len(ranks) > SELECTED_MAX:
-            raise BadRequest(f"{TOO_MANY}; pop fewer")
-        members = dict(islice(order.members_from(ranks.start), len(ranks)))
-        packed = sorted_sets.packed(pop.kind, members)
-        return Result(self._remove_ranks(pop.kind, order, ranks), packed)
+        count = min(pop.count, size := len(order))
+        if pop.kind is Kind.SET and count < size:
+            return self._pop_at_random(root, count)
+        first = size - count if pop.takes_highest else 0
+        if count == 1:  # the usual pop, which always fits an answer
+            members = dict([next(order.members_from(first))])
+        else:
+            members = _to_pop(root, pop.kind, InRange(None, offset=first, count=count))
+        removed = self._remove_ranks(pop.kind, order, range(first, first + count))
+        return Result(removed, sorted_sets.packed(pop.kind, members))
+
+    def _pop_at_random(self, root: ContentNode, count: int) -> Result:
+        # An update that has paused keeps its dot, and so draws the same members again.
+        self._draws += 1
+        seed = hash128(b"%b %d %d" % (*self.dot, self._draws))
+        members = _to_pop(root, Kind.SET, AtRandom(None, count, repeats=False, seed=seed))
+        names = tuple(members)
+        if count > BATCH_MEMBERS and type(root.children) is ChunkedMembers:
+            root.children, self.is_changed = without_names(root.children, members.keys()), True
+            self._remove_expired(Kind.SET, (), names)
+        else:
+            self._remove(Remove(Kind.SET, names))
+        return Result(count, sorted_sets.packed(Kind.SET, members))
 
     def _order(self, root: ContentNode, kind: Kind) -> MemberOrder:
-        self.ranked += BATCH_MEMBERS if is_chunked(root) else len(root.children)
+        self.ranked += 0 if is_chunked(root) else len(root.children)
         return order_of(root, kind)
 
     def _remove_ranks(self, kind: Kind, order: MemberOrder, ranks: range) -> int:
@@ -316,6 +329,12 @@ class Editor:
             node = node.children.setdefault(name, ContentNode())
         self.is_changed = True
         return node
+
+
+def _to_pop(root: ContentNode, kind: Kind, query: InRange | AtRandom) -> dict[bytes, ContentNode]:
+    if (selected := select(root, kind, query)).is_too_large:
+        raise BadRequest(f"{TOO_MANY}; pop fewer")
+    return dict(selected.members)
 
 
 def _remove_covered(node: ContentNode, context: Context) -> bool:

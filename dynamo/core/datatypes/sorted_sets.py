@@ -8,8 +8,6 @@ holds the exact distance to that rounded score, and one actor's increments give 
 import math
 from collections.abc import Mapping
 
-import mmh3
-
 from dynamo.core.datatypes.content import (
     Content,
     ContentNode,
@@ -20,13 +18,7 @@ from dynamo.core.datatypes.content import (
     Score,
     exact_parts,
 )
-from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS
-from dynamo.core.datatypes.operations import (
-    AddScores,
-    Pop,
-    Refusal,
-    Result,
-)
+from dynamo.core.datatypes.operations import AddScores, Refusal, Result
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import Dot
 
@@ -58,24 +50,6 @@ def with_scores(
             moved = _incremented(old or ContentNode(), score, dot, ending((name,)))
         new[name] = moved or ContentNode((Score(*dot, score, adding.only_to == "lower"),))
     return new, Result(count, packed(Kind.ZSET, new) if adding.increments else b"")
-
-
-def to_pop(size: int, pop: Pop, dot: Dot) -> range:
-    """The ranks that a pop takes from a sorted set, or from a set in the order of its hashes."""
-    count = min(pop.count, size)
-    first = size - count if pop.takes_highest else 0
-    # A large pop may be retried under another dot and must pick the same members, so its seed is
-    # the set's size.
-    if pop.kind is Kind.SET:
-        seed = dot if count <= BATCH_MEMBERS else size
-        first = mmh3.hash(repr(seed), signed=False) % (size - count + 1)
-    return range(first, first + count)
-
-
-def drawn(root: ContentNode, count: int, dot: Dot) -> list[bytes]:
-    """The members that a pop takes from a small set, by a hash of the update's dot."""
-    seed = mmh3.hash(repr(dot), signed=False)
-    return sorted(root.children, key=lambda name: mmh3.hash(name, seed))[:count]
 
 
 def packed(kind: Kind, members: dict[bytes, ContentNode]) -> bytes:

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from mmh3 import hash64
 
+from dynamo.core.chunks.budget import Budget
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import encode_value
 from dynamo.core.datatypes.bulk import in_bulk, may_be_bulk
@@ -74,7 +75,7 @@ APPENDED_BYTES_MAX = 2**30
 """Limits the bytes that one update's `Append`s copy, since each copies the whole string."""
 
 RANKED_MAX = 2**19
-"""Limits the members that one update's `Trim`s and `Pop`s examine in total."""
+"""Limits the members that one update's `Trim`s and `Pop`s sort in a key without chunks."""
 
 LATE_MS: Final = 500
 SETTLED_MS: Final = 1000
@@ -165,7 +166,14 @@ def state_after_update(
         and (moment.forest.has_paused or (not (old or update.operations) and bool(roots_in(state))))
     )
     draft.version = partial(found.version, replaced)
-    results = _results(draft, update, bytes_max, run_script)
+    # The budget covers no join, since a client cannot make that smaller.
+    if forest := moment.forest:
+        forest.budget = Budget(forest.steps, bytes_max)
+    try:
+        results = _results(draft, update, bytes_max, run_script)
+    finally:
+        if forest:
+            forest.budget = None
     if results and results[-1].refusal is not None and _ends(update, results[-1]):
         results = results[-1:] * len(update.operations)
         if moment.stamping is None:
@@ -352,6 +360,8 @@ def _results(
             raise BadRequest("too many appends to a long string at once; join their texts")
         if draft.ranked > RANKED_MAX:
             raise BadRequest("too many pops or ranges of a large key at once; send fewer")
+    if draft.content is not None and type(members := draft.content.root.children) is ChunkedMembers:
+        members.flush()
     return results
 
 

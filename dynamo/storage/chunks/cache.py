@@ -33,6 +33,11 @@ class ChunkCache:
         self._encoded_bytes = self._decoded_bytes = 0
         self._is_trim_due = False
 
+    @property
+    def is_overfull(self) -> bool:
+        """Whether this turn has added so much that chunks from the disk should bypass the cache."""
+        return self._encoded_bytes > 2 * CACHE_BYTES_MAX
+
     def get(self, chunk_id: ChunkId) -> bytes | None:
         """An encoded chunk."""
         if (data := self._encoded.get(chunk_id)) is not None:

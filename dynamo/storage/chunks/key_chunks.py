@@ -149,7 +149,8 @@ class KeyChunks:
         """A decoded chunk, which the caller must not change. Raises `ChunksMissing`."""
         if (chunk := self._cache.get_decoded(chunk_id)) is not None:
             return chunk
-        if (data := self.find(chunk_id)) is None:
+        data = self.stored(chunk_id) if self._cache.is_overfull else None
+        if (data := data or self.find(chunk_id)) is None:
             raise ChunksMissing(ids=(chunk_id,))
         return self._cache.decode(chunk_id, data)
 

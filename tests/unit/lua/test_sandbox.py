@@ -120,7 +120,7 @@ def test_a_script_is_told_the_version_of_redis_that_a_client_is_told():
     assert REDIS_VERSION.encode() in run("return redis.REDIS_VERSION")
 
 
-@pytest.mark.parametrize("count", [7990, 7995, 7997])
+@pytest.mark.parametrize("count", [7990, 7995, 7997, 7999])
 def test_a_command_has_as_many_words_as_unpack_gives(count):
     source = f"local t = {{}} for i = 1, {count} do t[i] = i end return redis.call(unpack(t))"
     words = tuple(b"%d" % number for number in range(1, count + 1))

@@ -32,6 +32,8 @@ def encoded(*words):
 class Talk:
     """A connection in RESP2. A status is a `str`, a string is `bytes`."""
 
+    timeout_s = 20
+
     def __init__(self, reader, writer):
         self.reader, self.writer = reader, writer
 
@@ -48,7 +50,7 @@ class Talk:
 
     async def read(self):
         try:
-            line = await asyncio.wait_for(self.reader.readline(), 20)
+            line = await asyncio.wait_for(self.reader.readline(), self.timeout_s)
         except ConnectionError:
             return CLOSED
         kind, rest = line[:1], line[1:-2]

@@ -56,9 +56,11 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     Attributes:
         grown: the largest member that has grown, encoded.
+        held_bytes: the stored size of the members that were looked up since the last flush.
     """
 
     grown = b""
+    held_bytes = 0
     _is_all_loaded = False
 
     def __init__(self, kind: Kind, tries: Tries, forest: Forest | None = None) -> None:
@@ -86,9 +88,13 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
     def tries(self) -> Tries:
         """The trie roots, after writing all pending changes to new chunks."""
         if self._open:
-            for _ in self.flush_steps():
-                pass
+            self.flush()
         return self._tries
+
+    def flush(self) -> None:
+        """Make the chunks for all changes so far, and release the members that were looked up."""
+        for _ in self.flush_steps() if self._open else ():
+            pass
 
     def copy(self) -> "ChunkedMembers":
         """An independent copy, which shares the immutable chunks."""
@@ -157,6 +163,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
             value = trie.value_at(self.forest, self._tries.members, key := self.key_of(name))
             self._open[name] = None if value is None else decode_member(value)
             self._stored[name] = key, value
+            self.held_bytes += len(key) + len(value or b"")
         return self._open.get(name)
 
     def _load_all(self) -> None:
@@ -173,7 +180,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         self._open, self._is_all_loaded = opened, True
 
     def flush_steps(self) -> Iterator[None]:
-        """Make the chunks for all changes so far. Yields wherever it can pause."""
+        """The generator behind `flush`. It yields wherever it can pause."""
         forest, tries = self.forest, self._tries
         members: dict[bytes, bytes | None] = {}
         index: dict[bytes, bytes | None] = {}
@@ -192,7 +199,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         new_members = yield from edit_steps(forest, tries.members, members)
         new_index = yield from edit_steps(forest, tries.index, index)
         self._tries = Tries(new_members, new_index, tries.origin)
-        self._open, self._stored, self._is_all_loaded = {}, {}, False
+        self._open, self._stored, self._is_all_loaded, self.held_bytes = {}, {}, False, 0
 
     def _index_keys(self, name: bytes, node: ContentNode) -> list[bytes]:
         if self.kind is Kind.ZSET:

@@ -12,6 +12,7 @@ from itertools import chain, islice
 from typing import Final
 
 from dynamo.core.chunks import trie
+from dynamo.core.chunks.heads import Tries
 from dynamo.core.datatypes.content import POSITION_BYTES, Children, ContentNode, Kind, Score
 from dynamo.core.datatypes.members.chunked import (
     HASH_BYTES,
@@ -175,9 +176,11 @@ class ChunkedOrder(MemberOrder):
             some = islice(self.members_from(first), stop - first)
             return (members.key_of(name) for name, _ in some)
 
-        removed = keys(ranks.start, ranks.stop)
-        kept = chain(keys(0, ranks.start), keys(ranks.stop, len(self)))
-        return rewritten(Rewrite(("span", low, high), rule, [members], members, removed, kept))
+        base, changed = members, keys(ranks.start, ranks.stop)
+        if 2 * len(ranks) > len(self):  # it is less work to copy the others
+            base = ChunkedMembers(members.kind, Tries(origin=members.tries.origin), self._forest)
+            changed = chain(keys(0, ranks.start), keys(ranks.stop, len(self)))
+        return rewritten(Rewrite(("span", low, high), rule, [members], base, changed, None))
 
     def _key(self, name: bytes, node: ContentNode) -> bytes:
         return sortable(node.score) + name if self._is_scored else self._members.key_of(name)

@@ -9,11 +9,12 @@ A rule gives each member of the result from the members of that name in the inpu
    again. So a join ends, although another region goes on writing.
 """
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence, Set
 from itertools import chain, islice
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.chunks import trie
+from dynamo.core.chunks.chunk import id_of
 from dynamo.core.chunks.forest import RewriteProgress
 from dynamo.core.chunks.heads import Tries
 from dynamo.core.datatypes.content import ContentNode
@@ -41,7 +42,7 @@ class Rewrite(NamedTuple):
         name: identifies the rule, so that paused work can resume.
         rule: computes each member of the result.
         inputs: the source collections, which must not change.
-        base: the input from which the result starts.
+        base: the collection from which the result starts.
         changed: a superset of the trie keys in which the result differs from `base`. A None among
             them allows a pause.
         kept: a superset of the result's trie keys; None if the result must begin as `base`.
@@ -79,6 +80,18 @@ def run_rewrite(
     result = ChunkedMembers(kind, progress.result, forest)
     forest.run(_visit(keys, member_at, result, progress), progress, may_pause=may_pause)
     return result
+
+
+def without_names(members: ChunkedMembers, names: Set[bytes]) -> ChunkedMembers:
+    """The members without those that an update has drawn by its dot. Raises as `rewritten` does."""
+
+    def rule(name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
+        return None if name in names else nodes[0]
+
+    base, keys = members.copy(), sorted(map(members.key_of, names))
+    key = base.forest.progress_key(id_of(pack(keys)))
+    rewrite = Rewrite(key, rule, [base], base, keys, None)
+    return run_rewrite(rewrite, key, may_pause=base.forest.pauses_commands)
 
 
 def as_inputs(roots: Sequence[ContentNode]) -> list[ChunkedMembers]:
@@ -161,7 +174,8 @@ def _visit(
             result.forest.steps += its_bytes // _BYTES_PER_STEP
         elif result:
             result.pop(result.name_in(key), None)
-        if (count := count + 1) >= BATCH_MEMBERS * _BATCHES_PER_FLUSH or size_bytes > _FLUSH_BYTES:
+        is_heavy = size_bytes + result.held_bytes > _FLUSH_BYTES
+        if (count := count + 1) >= BATCH_MEMBERS * _BATCHES_PER_FLUSH or is_heavy:
             count = size_bytes = 0
             yield from flush()
     yield from flush()

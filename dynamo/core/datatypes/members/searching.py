@@ -1,7 +1,7 @@
 """Finds the elements of a list that equal a text.
 
 A long search pauses (`core/chunks/forest.py`). The forest remembers which chunks have no match
-below them, so the repeated request reads only those that have one, or have changed meanwhile.
+below them, so the repeated request reads only small ones that have one, or have changed meanwhile.
 """
 
 from collections.abc import Iterator
@@ -71,9 +71,12 @@ class _TrieSearch:
         while waiting and self._passed < len(self._ranks) and len(self.found) < self._count:
             if not isinstance(ref := waiting.pop(), Ref):
                 has_match[ref[0]] = len(self.found) > ref[1]
-            elif has_match.get(ref.id) is False:
+            elif (known := has_match.get(ref.id)) is False:
                 self._passed += ref.count
-            elif isinstance(chunk := self._forest.load(ref.id), LeafChunk):
+            elif isinstance(known, bytes):
+                self.found.append(ElementAt(self._ranks[self._passed], known))
+                self._passed += 1
+            elif isinstance(chunk := self._forest.load(ref), LeafChunk):
                 is_new, has_match[ref.id] = ref.id not in has_match, self._read(chunk)
                 if is_new:
                     self._forest.steps += _LEAF_STEPS + ref.size_bytes // _BYTES_PER_STEP
@@ -82,7 +85,7 @@ class _TrieSearch:
                 waiting.append((ref.id, len(self.found)))
                 waiting += [*chunk.slots.values()][:: -self._ranks.step]
 
-    def _read(self, leaf: LeafChunk) -> bool:
+    def _read(self, leaf: LeafChunk) -> bool | bytes:
         text, ranks = self._text, self._ranks
         equal = [
             (at, name)
@@ -91,4 +94,4 @@ class _TrieSearch:
         ]
         self.found += [ElementAt(ranks[at], name) for at, name in equal if at < len(ranks)]
         self._passed += len(leaf.items)
-        return bool(equal)
+        return equal[0][1] if len(equal) == len(leaf.items) == 1 else bool(equal)

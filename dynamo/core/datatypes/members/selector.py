@@ -1,6 +1,6 @@
 """Answers the queries on a collection, all at once or in slices."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -59,7 +59,7 @@ class Selector:
         self._kind = kind
         self._query = query
         self._taken = 0
-        self._drawn: list[int] = []
+        self._ranks: Sequence[int] = ()
 
     def advance(self, *, pauses: bool = False) -> bool:
         """Select members; with `pauses`, until the slice ends. Returns whether it is done."""
@@ -68,9 +68,9 @@ class Selector:
             rest = self._rest()
             selected.members += filter(None, rest)
         else:
-            for member in self._rest():
+            for at, member in enumerate(self._rest()):
                 forest = children.forest
-                if pauses and forest.is_slice_over:
+                if pauses and at and forest.is_slice_over:  # one member alone can fill a slice
                     return False
                 self._taken += 1
                 if member is not None:
@@ -79,6 +79,7 @@ class Selector:
                     forest.steps += _MEMBER_STEPS + size_bytes // _BYTES_PER_STEP
                 if self.size_bytes > SELECTED_BYTES_MAX and self._taken > 1:
                     selected.members, selected.is_too_large = [], True
+                    children.flush()
                     break
         if type(self._query) is InRange and self._query.is_reversed:
             selected.members.reverse()
@@ -110,12 +111,13 @@ class Selector:
 
     def _in_range(self, query: InRange) -> Iterable[tuple[bytes, ContentNode]]:
         order = order_of(self._root, self._kind)
-        self.selected.number, ranks = _ranks_of(query, order)
-        if len(ranks) > SELECTED_MAX and type(self._root.children) is ChunkedMembers:
+        if not self._ranks:
+            self.selected.number, self._ranks = _ranks_of(query, order)
+        if len(self._ranks) > SELECTED_MAX and type(self._root.children) is ChunkedMembers:
             self.selected.is_too_large = True
             return ()
-        ranks = ranks[self._taken :]
-        return islice(order.members_from(ranks.start), len(ranks)) if ranks else ()
+        ranks = self._ranks[self._taken :]
+        return islice(order.members_from(ranks[0]), len(ranks)) if ranks else ()
 
     def _at_random(self, query: AtRandom) -> Iterator[tuple[bytes, ContentNode]]:
         order = order_of(self._root, self._kind)
@@ -123,8 +125,8 @@ class Selector:
         if count > SELECTED_MAX:
             self.selected.is_too_large = True
             return
-        self._drawn = self._drawn or list(islice(_draw_ranks(query, len(order)), count))
-        for rank in self._drawn[self._taken :]:
+        self._ranks = self._ranks or list(islice(_draw_ranks(query, len(order)), count))
+        for rank in self._ranks[self._taken :]:
             yield from islice(order.members_from(rank), 1)
 
 

@@ -32,7 +32,9 @@ def test_a_trie_is_a_sorted_dictionary_with_one_shape(batches, probe):
         differing = sorted({key for key, _ in old.items() ^ items.items()})
         assert list(trie.differing_keys(forest, old_root, root)) == differing
     for chunk_id, (data, _) in forest.made.items() if root else ():
-        is_reached = trie.reaches(forest, root.id, chunk_id, decode_chunk(data).path)
+        is_reached = trie.reaches(
+            ChunksInMemory(forest.made_under([root.id])), root.id, chunk_id, decode_chunk(data).path
+        )
         assert is_reached == (chunk_id in forest.made_under([root.id]))
 
 

@@ -1,0 +1,162 @@
+"""What an update loads of a large collection is bounded before it is loaded."""
+
+import sys
+
+import pytest
+
+from dynamo.core.chunks import budget
+from dynamo.core.chunks import forest as forests
+from dynamo.core.chunks.edits import edited
+from dynamo.core.chunks.forest import ChunksInMemory, Forest
+from dynamo.core.chunks.heads import roots_in
+from dynamo.core.datatypes import join, updates
+from dynamo.core.datatypes import operations as op
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.members import selector
+from dynamo.core.datatypes.members.queries import AtRandom, EqualTo, InRange
+from dynamo.core.siblings import EMPTY
+from dynamo.errors import BadRequest
+from tests.unit.core.chunks.twins import finished
+
+TEXT = b"x" * 10_000
+NAMES = tuple(b"%d" % at for at in range(100))
+LIST = op.PushElements((TEXT,) * 100)
+HASH = op.Assign(Kind.HASH, dict.fromkeys(NAMES, TEXT))
+SET = op.Add(Kind.SET, tuple(name + TEXT for name in NAMES))
+ZSET = op.AddScores(tuple((name + TEXT, 0.0) for name in NAMES))
+ENTRANTS = op.Add(Kind.SET, tuple(b"customer-%d" % at for at in range(300)))
+
+
+class Key(ChunksInMemory):
+    """A collection that counts the large members which the last attempt of an update has loaded."""
+
+    def __init__(self, filling):
+        self.state = EMPTY
+        self.apply(filling)
+
+    def load(self, chunk_id):
+        self.loaded |= {chunk_id} if len(self[chunk_id]) > len(TEXT) else set()
+        return super().load(chunk_id)
+
+    def apply(self, *operations, actor=b"replica0", may_pause=True):
+        def attempt():
+            self.loaded, update = set(), op.Update(operations)
+            moment = updates.Moment(1, 1, 0, 3, is_ordered=True, forest=forest)
+            return updates.state_after_update(self.state, actor, 0, update, moment, 40_000)
+
+        forest = self.forest = Forest(self)
+        forest.pauses_commands = may_pause
+        self.state, results, *_ = finished(forest, attempt)
+        self |= forest.made_under(roots_in(self.state))
+        return results
+
+    @property
+    def root(self):
+        return join.content_of(join.values_of(self.state), 1, Forest(self)).root
+
+
+@pytest.fixture(autouse=True)
+def ten_members(monkeypatch):
+    monkeypatch.setattr(budget, "BYTES_MAX", 105_000)
+
+
+@pytest.mark.parametrize(
+    ("filling", "operations"),
+    [
+        (LIST, [op.Pop(Kind.LIST, 5000)]),
+        (LIST, [op.KeepElements(op.Ranks(1, -1))] * 50),
+        (LIST, [op.Look(InRange(None))]),
+        (HASH, [op.Remove(Kind.HASH, NAMES[:20])]),
+        (SET, [op.Pop(Kind.SET, 50)]),
+        (ZSET, [op.Trim(op.Ranks(0, 15))]),
+    ],
+)
+def test_no_member_beyond_the_budget_is_loaded(filling, operations):
+    key = Key(filling)
+    with pytest.raises(BadRequest, match="fewer"):
+        key.apply(*operations)
+    assert len(key.loaded) == 10
+
+
+def test_the_commands_of_an_update_share_its_work(monkeypatch):
+    key, draw = Key(ENTRANTS), op.Look(AtRandom(None, 100, repeats=True, seed=1))
+    monkeypatch.setattr(budget, "STEPS_MAX", 5000)
+    key.apply(draw)
+    with pytest.raises(BadRequest, match="too much work"):
+        key.apply(*[draw] * 5)
+
+
+@pytest.mark.parametrize("may_pause", [True, False])
+def test_a_long_removal_is_not_refused(monkeypatch, may_pause):
+    hashed, listed = Key(HASH), Key(LIST)
+    monkeypatch.setattr(budget, "STEPS_MAX", 1000)
+    hashed.apply(op.Remove(Kind.HASH, NAMES[:90]), may_pause=may_pause)
+    listed.apply(op.KeepElements(op.Ranks(0, 9)), may_pause=may_pause)
+    assert len(hashed.root.children) == len(listed.root.children) == 10
+
+
+def test_a_join_is_not_refused():
+    key = Key(HASH)
+    before = key.state
+    key.apply(op.Delete(), actor=b"replica1")
+    deleted, key.state = key.state, before
+    key.apply(op.Assign(Kind.HASH, {b"late": b""}))
+    key.state = key.state.merge(deleted)
+    key.apply(op.Assign(Kind.HASH, {b"next": b""}))
+    assert set(key.root.children) == {b"late", b"next"}
+
+
+@pytest.mark.parametrize("at_end", [True, False])
+def test_many_single_pushes_cost_as_much_as_one_of_many(monkeypatch, at_end):
+    key, texts = Key(op.PushElements((TEXT,))), NAMES * 5
+    monkeypatch.setattr(budget, "STEPS_MAX", 10_000)
+    pushes = [op.PushElements((text,), at_end) for text in texts]
+    results = key.apply(*pushes, op.PushElements((b"other",), not at_end))
+    assert [one.number for one in results] == [*range(2, 503)]
+    found = [one.text for _, one in key.root.children.members_from(0)]
+    assert found[:: 1 if at_end else -1] == [b"other", TEXT, *texts]
+
+
+def test_a_repeated_search_loads_no_large_match_again():
+    key, query = Key(LIST), EqualTo(None, TEXT, is_reversed=True)
+    [result] = key.apply(op.Look(query))
+    assert (result.answer_to(query).ranks, key.loaded) == ((*range(100),)[::-1], set())
+
+
+def test_a_small_member_does_not_copy_its_large_neighbour():
+    key = Key(SET)
+    key.apply(op.Add(Kind.SET, NAMES))
+    assert max(len(data) for data, _ in key.forest.made.values()) < len(TEXT)
+
+
+def test_a_read_goes_on_although_each_member_fills_a_slice(monkeypatch):
+    reading = selector.Selector(Key(LIST).root, Kind.LIST, InRange(None, count=3))
+    monkeypatch.setattr(forests, "SLICE_STEPS", 1)
+    assert [reading.advance(pauses=True) for _ in range(3)] == [False, False, True]
+
+
+def test_no_line_runs_for_each_digit_of_a_long_common_beginning():
+    def trace(*_):
+        lines.append(None)
+        return trace
+
+    lines, earlier = [], sys.gettrace()
+    sys.settrace(trace)
+    try:
+        edited(Forest(ChunksInMemory()), None, {TEXT + b"1": b"", TEXT + b"2": b""})
+    finally:
+        sys.settrace(earlier)
+    assert len(lines) < len(TEXT)
+
+
+@pytest.mark.parametrize("count", [10, 100])
+def test_each_pop_of_a_set_draws_other_members_that_are_no_neighbours(count):
+    draws = set()
+    for actor in b"replica1", b"replica2", b"replica3":
+        order = [*(key := Key(ENTRANTS)).root.children]
+        [result] = key.apply(op.Pop(Kind.SET, count), actor=actor)
+        ranks = sorted(map(order.index, popped := result.found.root.children))
+        assert len(ranks) == count < ranks[-1] - ranks[0]
+        assert sorted([*popped, *key.root.children]) == sorted(order)
+        draws.add(tuple(ranks))
+    assert len(draws) == 3
