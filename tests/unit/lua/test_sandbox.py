@@ -150,7 +150,9 @@ def test_a_reply_that_is_too_large_for_a_script_ends_it():
         ("return loadstring('return 1')", "no loadstring"),
     ],
 )
-def test_what_would_crash_lua_is_refused(source, said):
+def test_what_would_crash_lua_is_refused(monkeypatch, source, said):
+    # A deep pattern also exceeds the memory, which is noticed first if the time seems to be up.
+    monkeypatch.setattr("dynamo.lua.sandbox.STEPS_MAX", 10**7)
     assert said in run(source)
 
 
