@@ -20,7 +20,8 @@ from dynamo.core.dumps.contents import (
     RestoreNotes,
     Selection,
 )
-from dynamo.core.dumps.states import Outcome, each_checked
+from dynamo.core.dumps.restoring import Outcome
+from dynamo.core.dumps.states import each_checked
 from dynamo.core.features import Feature
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.core.steps import DECODED_BYTES_PER_STEP
@@ -116,8 +117,8 @@ class Dumps:
             await node.bucket_properties.change(bucket, given)
         return RestoreNotes(notes, [])
 
-    async def restore(self, given: PageGiven) -> dict[Outcome, int]:
-        """Restore a page's keys, and count the outcomes. May stop before the end of the page.
+    async def restore(self, given: PageGiven) -> list[Outcome]:
+        """Restore a page's keys, and return their outcomes. May stop before the page ends.
 
         Raises:
             BadRequest: a key or state is not valid; nothing of the page was stored.
@@ -147,7 +148,8 @@ class Dumps:
                 dict(zip(keys, states, strict=True)),
                 is_own=given.origin == self._origin,
                 undelete=given.undelete,
+                replace=bool(given.replace),
             )
         if generations.known and not all(map(generations.is_current, keys)):
             raise OutcomeUnknown("a bucket was flushed meanwhile: restore the page again")
-        return dict(outcomes)
+        return outcomes

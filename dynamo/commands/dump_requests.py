@@ -3,8 +3,9 @@
 import asyncio
 import sys
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import click
 
@@ -13,12 +14,13 @@ from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer, RateLimited, Unsupported
 from dynamo.client.paths import name_bytes
 from dynamo.client.requests import ClientRequest
-from dynamo.core.dumps.contents import Selection, decode, encode
+from dynamo.core.dumps.contents import PageGiven, Selection, decode, encode
+from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.reports.wording import pluralize
 from dynamo.credentials import CredentialOptions
 from dynamo.errors import BadRequest, DynamoError
-from dynamo.terminal.options import FiniteRange, credentials
+from dynamo.terminal.options import FiniteRange, credentials, repeated_command
 from dynamo.terminal.text import unguarded_stream
 
 _T = TypeVar("_T")
@@ -96,6 +98,27 @@ class DumpClient(Client):
             return decode(answer.body, shape)
         except BadRequest as error:
             raise BadAnswer(str(error)) from error
+
+    async def restore(self, given: PageGiven) -> list[Outcome]:
+        """Restore a page, and return the outcomes of its first keys.
+
+        Nodes before release 0.5.0 find no conflicts, and only count the other outcomes.
+        """
+        shape: Any = list[Outcome] | dict[Outcome, int]
+        done = await self.post("/admin/restore/pages", given, shape)
+        return done if isinstance(done, list) else [*Counter[Outcome](done).elements()]
+
+
+class KeysInConflict(click.ClickException):
+    """Ends a restore or import that has left keys out, with the command that stores them."""
+
+    exit_code = 3
+
+    def __init__(self, count: int) -> None:
+        super().__init__(
+            f"{pluralize(count, 'key is', 'keys are')} in conflict, and unchanged. To overwrite the"
+            f" cluster's values with the file's, run:\n  {repeated_command('--replace')}"
+        )
 
 
 async def without_older_nodes(urls: list[str], path: str) -> list[str]:

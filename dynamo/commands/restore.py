@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from dynamo.commands.dump_requests import (
     DumpClient,
+    KeysInConflict,
     ProgressLine,
     dump_options,
     selection_of,
@@ -20,16 +21,18 @@ from dynamo.commands.dump_requests import (
     without_older_nodes,
 )
 from dynamo.commands.key_options import examples
-from dynamo.commands.printing import printable
+from dynamo.commands.printing import one_line, printable
 from dynamo.commands.transfer.lines import COMPRESSED
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import PageGiven, Preparation, RestoreNotes, Selection
 from dynamo.core.dumps.frames import FrameReader
-from dynamo.core.dumps.states import Outcome, checked_states
+from dynamo.core.dumps.restoring import Outcome
+from dynamo.core.dumps.states import checked_states
 from dynamo.core.dumps.tries import ChunkOrderCheck
+from dynamo.core.ids import decode_key
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
-from dynamo.terminal.options import asks_nodes, command_line
+from dynamo.terminal.options import RepeatableCommand, asks_nodes, command_line
 
 _OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
     "kept": ("key has this value or a newer one", "keys have these values or newer ones"),
@@ -45,15 +48,19 @@ _NONE_SELECTED: Final = "it has no key of this --type, --bucket and --prefix"
 
 
 @click.command(
+    cls=RepeatableCommand,
     epilog=examples(
         "dynamo restore monday.dump",
         "dynamo restore --bucket carts --undelete monday.dump",
         "dynamo restore --check monday.dump",
-    )
+    ),
 )
 @asks_nodes
 @dump_options
 @click.option("--undelete", is_flag=True, help="Also bring back keys that were deleted since.")
+@click.option(
+    "--replace", "replaces", is_flag=True, help="Overwrite the keys that are in conflict."
+)
 @click.option(
     "--keep-properties",
     is_flag=True,
@@ -68,6 +75,7 @@ def restore(
     prefix: str | None,
     retry_s: float,
     undelete: bool,
+    replaces: bool,
     keep_properties: bool,
     check: bool,
     file: BinaryIO,
@@ -76,6 +84,9 @@ def restore(
 
     The cluster can have any size, and other data. No newer value is overwritten and no key is
     deleted, so after an interruption, run the command again. `-` is standard input.
+
+    A key that cannot be merged without a loss stays as it is, and is named. The exit status is
+    then 3.
     """
     selection = selection_of(bucket_type, bucket, prefix)
     if file.isatty():
@@ -93,7 +104,9 @@ def restore(
         with _name_file_in_errors(file, ""):
             reader = _open_reader(file)
             may_lack = asyncio.run(
-                _restore(urls, reader, selection, outcomes, retry_s, undelete, keep_properties)
+                _restore(
+                    urls, reader, selection, outcomes, retry_s, undelete, replaces, keep_properties
+                )
             )
     except (DynamoError, click.ClickException):
         if outcomes:
@@ -107,6 +120,8 @@ def restore(
     for outcome, words in _OTHER_OUTCOMES.items():
         if outcomes[outcome]:
             click.echo(pluralize(outcomes[outcome], *words))
+    if outcomes["conflict"]:
+        raise KeysInConflict(outcomes["conflict"])
 
 
 @contextmanager
@@ -170,6 +185,7 @@ async def _restore(
     outcomes: Counter[Outcome],
     retry_s: float,
     undelete: bool,
+    replaces: bool,
     keep_properties: bool,
 ) -> bool:
     """Restore the selected keys, and add what became of them to `outcomes`.
@@ -177,9 +193,9 @@ async def _restore(
     Returns whether the dump may lack acknowledged writes.
     """
 
-    async def send(_has_failed: bool) -> dict[Outcome, int]:
-        given = PageGiven(header.origin, list(left), list(left.values()), undelete, pieces)
-        return await client.post("/admin/restore/pages", given, dict[Outcome, int])
+    async def send(_has_failed: bool) -> list[Outcome]:
+        given = PageGiven(header.origin, [*left], [*left.values()], undelete, pieces, replaces)
+        return await client.restore(given)
 
     header, prefix, may_lack = reader.header, selection.encoded(), False
     if prefix:
@@ -195,9 +211,13 @@ async def _restore(
             left = {key: state for key, state in pairs if key.startswith(prefix)}
             pieces = [piece for piece in page.pieces if piece.key.startswith(prefix)]
             while left or pieces:
-                done = Counter(await with_retries(send, retry_s))
+                done = await with_retries(send, retry_s)
                 outcomes.update(done)
-                left, pieces = dict(list(left.items())[done.total() :]), []
+                for key, outcome in zip(left, done, strict=False):
+                    if outcome == "conflict":
+                        name = b"/".join(decode_key(key)).decode(errors="surrogateescape")
+                        ProgressLine.print_message(f"conflict: {one_line(name)}", err=False)
+                left, pieces = dict(list(left.items())[len(done) :]), []
             may_lack |= page.may_lack
             progress.update(page.cursor.partition, outcomes.total())
     if prefix and not outcomes:

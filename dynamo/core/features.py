@@ -37,6 +37,7 @@ class Feature(enum.Enum):
     ORDERED_FLUSH = 5, "a flush that repeats no ordered update"
     ORDERED_RENAME = 5, "a RENAME that deletes only what it has copied"
     UNVERIFIED_KEYS = 5, "a stored list of replaced records"
+    ORDERED_RESTORES = 5, "a restore in the order of its key"
 
     def __init__(self, level: int, title: str) -> None:
         self.level = level

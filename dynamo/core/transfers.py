@@ -29,6 +29,10 @@ PAGE_BYTES_MAX: Final = 2**17
 
 _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the members are decoded
 
+# Changes nothing, but is refused by any key except a string, and that refuses members. So the two
+# together are applied only to a missing key, by nodes of every level.
+_UNLESS_COLLECTION: Final = Touch(None, ("lasting", "expiring"), returns_old=True)
+
 _REMOVED_FROM = {"field": Kind.HASH, "remove": Kind.SET, "member": Kind.ZSET}
 
 RedisValue: TypeAlias = bytes | list[bytes] | dict[bytes, bytes | float]
@@ -110,7 +114,7 @@ class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
             raise ValueError("all scores of a sorted set are numbers")
 
     def operations(self, now_ms: int) -> tuple[Operation, ...]:
-        """The operations that store the key. The first returns 0 if an existing key is kept."""
+        """The operations that store the key atomically. All return 0 if an existing key is kept."""
         value, at_ms = self.value, None if self.left_ms is None else now_ms + self.left_ms
         if isinstance(value, bytes):
             return (SetText(value, None if self.replaces else "missing", at_ms),)
@@ -125,7 +129,7 @@ class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
         else:
             texts = cast("dict[bytes, bytes]", value)
             fill = Assign(Kind.HASH, texts, only_if_missing=not self.replaces)
-        steps = (Delete(), fill) if self.replaces else (fill,)
+        steps = Delete() if self.replaces else _UNLESS_COLLECTION, fill
         return steps if at_ms is None else (*steps, Touch(at_ms))
 
 

@@ -29,6 +29,7 @@ URL_DEFAULT = "http://127.0.0.1:8098"
 STANDARD_OUTPUT = Path("-")
 
 # Keys of `Context.meta`.
+_ARGUMENTS = "dynamo.arguments"
 _CREDENTIALS, _LOCAL_URL, _TYPED = "dynamo.credentials", "dynamo.local_url", "dynamo.typed"
 
 _ADVICE = re.compile(
@@ -157,6 +158,20 @@ def repeated_options() -> list[str]:
 def command_line(*arguments: str) -> str:
     """A command that asks the same nodes as the current one, to be pasted into a shell."""
     return shlex.join(["dynamo", *arguments, *repeated_options()])
+
+
+class RepeatableCommand(click.Command):
+    """A command that keeps its arguments for `repeated_command`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        ctx.meta[_ARGUMENTS] = [*args]
+        return super().parse_args(ctx, args)
+
+
+def repeated_command(option: str) -> str:
+    """The current `RepeatableCommand` with one more option, to be pasted into a shell."""
+    ctx = click.get_current_context()
+    return shlex.join(["dynamo", str(ctx.command.name), option, *ctx.meta[_ARGUMENTS]])
 
 
 def for_same_nodes(advice: str) -> str:

@@ -331,8 +331,8 @@ def test_a_running_actor_uses_no_dot_twice_after_its_collected_key_is_restored()
     in_world(0, THREE, scenario)
 
 
-@pytest.mark.parametrize("writer", ["n1", "n2"])
-def test_a_collected_key_that_was_written_anew_is_left_alone(writer):
+@pytest.mark.parametrize(("writer", "outcome"), [("n1", "kept"), ("n2", "conflict")])
+def test_a_collected_key_that_was_written_anew_is_left_alone(writer, outcome):
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "dumped", W3)
@@ -340,7 +340,7 @@ def test_a_collected_key_that_was_written_anew_is_left_alone(writer):
         await delete(world, "n1", KEY, R2, W3)
         await collected(world)
         await put(world, writer, KEY, "new", W2)
-        assert await restored(world, dump, undelete=True) == {"kept": 1}
+        assert await restored(world, dump, undelete=True) == {outcome: 1}
         assert await values(world) == {"new"}
 
     in_world(0, THREE, scenario)

@@ -16,7 +16,7 @@ from dynamo.client.paths import Quorum, name_bytes
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
 from dynamo.commands.ask import write_options
-from dynamo.commands.dump_requests import ProgressLine, retry_option
+from dynamo.commands.dump_requests import KeysInConflict, ProgressLine, retry_option
 from dynamo.commands.key_options import examples
 from dynamo.commands.output_files import is_stream
 from dynamo.commands.transfer.destination import Destination
@@ -34,7 +34,13 @@ from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Bucket
 from dynamo.core.reports.wording import pluralize
 from dynamo.process.installation import command_for_extra
-from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
+from dynamo.terminal.options import (
+    STANDARD_OUTPUT,
+    OutputPath,
+    RepeatableCommand,
+    asks_nodes,
+    credentials,
+)
 
 _REQUEST_S: Final = 60.0
 _PIPE_STEP: Final = 100_000  # keys between progress messages when the input is a pipe
@@ -68,6 +74,7 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
 
 @click.command(
     "import",
+    cls=RepeatableCommand,
     epilog=examples(
         "dynamo import fruit fruit.jsonl",
         "dynamo import users users.csv --key email --replace",
@@ -135,9 +142,10 @@ def import_(
     Each record of FILE (`-` for standard input) has a key and a value, as `dynamo export` writes
     them. For any other records, name the key's field or column with --key.
 
-    Keys that have a value in BUCKET are skipped and counted, so an import can be run again. A file
-    is checked before anything is stored; a pipe is stored up to its first wrong line. With --type
-    redis, BUCKET is a database from 0 to 15, and gets keys for Redis clients.
+    Keys that have a value in BUCKET are skipped and counted, so an import can be run again. The
+    exit status is 3 if one has another value. A file is checked before anything is stored; a pipe
+    is stored up to its first wrong line. With --type redis, BUCKET is a database from 0 to 15, and
+    gets keys for Redis clients.
 
     With --from, all databases of a Redis server are checked, copied with their expiries, and
     compared. A URL that ends in a number names one database, and BUCKET may give it another number.
@@ -228,6 +236,8 @@ def _import(
             ProgressLine.print_message(line, err=False)
     if summary.failed:
         raise click.ClickException(summary.failure())
+    if summary.conflicts:
+        raise KeysInConflict(summary.conflicts)
 
 
 def _checked(entries: Iterable[ImportEntry], file: io.BufferedReader, size_bytes: int) -> int:

@@ -3,7 +3,7 @@
 So an import replaces only what it has seen, and a write at the same time becomes a sibling. Pages
 overlap in time unless they share a key, which makes the lines of one key take effect in order.
 
-Keys of Redis clients have no contexts. Each is one update, which replaces the key or only fills it.
+Keys of Redis clients have no contexts. Each is one update, which replaces the key or creates it.
 A large collection is stored by `large_keys.py`.
 """
 
@@ -145,9 +145,16 @@ class Importer:
             given=lambda key: self._write_of(page[key].siblings[0]),
             w=self._options.get("w"),
         )
+        refused = []
         for key, stored in with_retries(store, for_redis, self._retry_s):
-            if stored is not True:
-                outcomes[key] = stored or ImportOutcome.KEPT
+            if isinstance(stored, DynamoError):
+                outcomes[key] = stored
+            elif not stored:
+                refused.append(key)
+        # The write that came first may be an earlier attempt of this import.
+        for key, found in with_retries(self._get, refused, self._retry_s):
+            is_equal = not isinstance(found, DynamoError) and _is_equal(page[key].siblings, found)
+            outcomes[key] = ImportOutcome.EQUAL if is_equal else ImportOutcome.KEPT
         deletes = [one for one in deletes if isinstance(outcomes[one[0]], ImportOutcome)]
         for (key, _), error in with_retries(self._delete, deletes, self._retry_s):
             if isinstance(error, DynamoError):
@@ -166,7 +173,7 @@ class Importer:
         assert sibling.large is not None
         try:
             if (self._replaces or not found.siblings) and self.large.store(
-                key, sibling.large, found, self._left_s(sibling), is_wanted
+                key, sibling.large, found, self._left_s(sibling), is_wanted, replaces=self._replaces
             ):
                 return self._outcome([sibling], found)
             is_equal = self.large.holds(key, sibling.large)
@@ -193,8 +200,7 @@ class Importer:
             return ImportOutcome.NEW
         if self._replaces:
             return ImportOutcome.REPLACED if len(found.siblings) == 1 else ImportOutcome.RESOLVED
-        is_equal = _bodies(found.siblings) == _bodies(map(_as_read, siblings))
-        return ImportOutcome.EQUAL if is_equal else ImportOutcome.KEPT
+        return ImportOutcome.EQUAL if _is_equal(siblings, found) else ImportOutcome.KEPT
 
 
 def pages_of(entries: Iterable[ImportEntry]) -> Iterator[dict[bytes, ImportEntry]]:
@@ -216,6 +222,10 @@ def pages_of(entries: Iterable[ImportEntry]) -> Iterator[dict[bytes, ImportEntry
         yield page
         raise
     yield page
+
+
+def _is_equal(siblings: Sequence[ImportedValue], found: Found) -> bool:
+    return _bodies(found.siblings) == _bodies(map(_as_read, siblings))
 
 
 def _as_read(sibling: ImportedValue) -> Value:

@@ -26,6 +26,7 @@ from dynamo.core.datatypes.content import Content, ContentNode, ExpiryDot
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.dumps.contents import PAGE_KEYS_MAX, DumpOrigin, PageGiven, TriePiece
+from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, Key, encode_key
 from dynamo.core.siblings import EMPTY
@@ -91,11 +92,14 @@ class LargeKeyTransfer:
         found: Found,
         ttl_s: float | None,
         is_wanted: Callable[[], bool],
+        *,
+        replaces: bool,
     ) -> bool:
         """Store a large collection, replacing the versions in `found`.
 
         It is one write, by a new actor id that is never used again. Sending the chunks can take
-        minutes, so the head follows only if `is_wanted()` is true by then. Returns whether it did.
+        minutes, so the head follows only if `is_wanted()` is true by then. Returns whether it is
+        stored. Unless it `replaces`, it is not if it conflicts with a write that has come first.
         """
         dot, now_ms = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1), self._requests.cluster_ms()
         members = ChunkedMembers(collection.kind, collection.build(dot, now_ms))
@@ -108,27 +112,28 @@ class LargeKeyTransfer:
         state = EMPTY.write(dot.actor, encode_value(head), replaced, 0)
         encoded, roots = encode_key(Key(*self._requests.bucket, key)), roots_in(state)
 
-        async def give(client: DumpClient, page: PageGiven, _has_failed: bool) -> None:
-            await client.post("/admin/restore/pages", page, dict[str, int])
+        async def give(client: DumpClient, page: PageGiven, _has_failed: bool) -> list[Outcome]:
+            return await client.restore(page)
 
-        async def send(pages: Iterable[PageGiven]) -> None:
+        async def send(pages: Iterable[PageGiven]) -> list[Outcome]:
+            outcomes = []
             async with self._requests.client() as client:
                 for page in pages:
-                    await with_retries(partial(give, client, page), self._retry_s)
+                    outcomes += await with_retries(partial(give, client, page), self._retry_s)
+            return outcomes
 
         pieces = (
             TriePiece(encoded, roots, chunks, is_first=not at)
             for at, chunks in enumerate(_pieces(collection.chunks(roots)))
         )
-        last = PageGiven(_NO_CLUSTER, [encoded], [encode_siblings(state)], undelete=True)
+        last = PageGiven(
+            _NO_CLUSTER, [encoded], [encode_siblings(state)], undelete=True, replace=replaces
+        )
         try:
             asyncio.run(send(PageGiven(_NO_CLUSTER, [], [], pieces=[one]) for one in pieces))
-            if not is_wanted():
-                return False
-            asyncio.run(send([last]))
+            return is_wanted() and asyncio.run(send([last])) != ["conflict"]
         except Denied as error:
             raise BadRequest(f"a large collection needs the grants of a restore: {error}") from None
-        return True
 
     def _redis_pages(self, key: bytes) -> Iterator[RedisValue]:
         for page in self._pages(key, "redis", partial(msgspec.msgpack.decode, type=RedisKey)):

@@ -32,6 +32,11 @@ class TransferSummary:
         }
         self._errors: list[str] = []
 
+    @property
+    def conflicts(self) -> int:
+        """The entries that were skipped because their keys have other values."""
+        return self._counts[ImportOutcome.KEPT]
+
     def add(self, page: list[Done]) -> bool:
         """Count a page. Returns whether no entry has failed so far."""
         self.total += len(page)

@@ -39,6 +39,7 @@ from dynamo.core.datatypes.operations import (
     Keep,
     ListOperation,
     Look,
+    MergeDumped,
     Observe,
     Operation,
     Pop,
@@ -158,6 +159,8 @@ class Draft(ListEditor):
                 self._restore(content)
             case Confirm():
                 self._confirm(operation)
+            case MergeDumped():
+                raise BadRequest("a restore is the only operation of its update")
             case Script():
                 raise AssertionError("a script is run, and applies its commands one by one")
             case _:

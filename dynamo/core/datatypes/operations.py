@@ -139,6 +139,18 @@ class Restore(_Operation, frozen=True):
     content: Content
 
 
+class MergeDumped(_Operation, frozen=True):
+    """Restores an encoded state of a dump (`core/dumps/restoring.py`). It needs level 5.
+
+    It is the only operation of its update. Result: the outcome, in `reason`.
+    """
+
+    state: bytes
+    is_own: bool
+    undelete: bool
+    replace: bool
+
+
 class AddInteger(_Operation, frozen=True, tag="Increment"):
     """Adds to a counter, or to a string that is a number. Result: the sum."""
 
@@ -327,6 +339,7 @@ Operation: TypeAlias = (
     | Delete
     | Touch
     | Restore
+    | MergeDumped
     | AddInteger
     | Assign
     | Add
@@ -446,7 +459,7 @@ def names_an_instant(operation: Operation) -> bool:
         operation = operation.setting
     if isinstance(operation, SetText | Touch):
         return operation.expires_at_ms is not None
-    return type(operation) is Script
+    return type(operation) in (Script, MergeDumped)
 
 
 def only_overwrites(operation: Operation) -> bool:

@@ -250,6 +250,8 @@ class PageGiven(Struct, frozen=True):
     Attributes:
         undelete: also restore keys that the cluster knows as deleted.
         pieces: as in `DumpPage`.
+        replace: whether the dump wins a conflict. Commands before release 0.5.0 know no conflicts,
+            and leave it out.
     """
 
     origin: DumpOrigin
@@ -257,6 +259,7 @@ class PageGiven(Struct, frozen=True):
     states: _Column
     undelete: bool = False
     pieces: _Pieces = field(default_factory=list)
+    replace: bool | None = None
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -1,21 +1,7 @@
-"""Restores one key, by merging its dumped state with the state that the cluster holds.
+"""Validates the states of a dump, and restores the usual ones without decoding them."""
 
-A merge can be repeated, and keeps whatever is newer. It is not enough in two cases:
-
-* The cluster holds a tombstone that covers the dumped values, and the operator wants them back.
-* The dump is of this very cluster, which has since deleted the key and collected its tombstone. The
-  actor of a dumped value may still run. It would give its next write of the key the dot after the
-  dumped one (`Siblings.write`), which it has used before. A context from before the delete, or a
-  tombstone that one replica still has, would then replace a write that it has never seen.
-
-In both cases the values are *reissued*: they get new dots, under an actor that never writes. That
-actor is a hash of the states, so two concurrent restores make the same dots. The values lose their
-stamps, which later writes may have outranked.
-"""
-
-import hashlib
 from collections.abc import Iterator, Sequence
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 from dynamo.core import expiry
 from dynamo.core.chunks.heads import is_head
@@ -23,29 +9,22 @@ from dynamo.core.codec import (
     decode_siblings,
     decode_value,
     encode_siblings,
-    encode_value,
     is_of_level_2,
     single_value_head,
     split_single_value,
     stamps_in,
-    unstamped,
-    with_first_value,
 )
-from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
+from dynamo.core.datatypes.join import values_of
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.versions import level_of, to_version
 from dynamo.core.dumps.counts import KEY_ITEMS_MAX, check_entries, check_items, check_join
-from dynamo.core.ids import ACTOR_BYTES, TAG_START, Actor, check_encoded_key
+from dynamo.core.dumps.restoring import Outcome, plain_with_new_dots, restored
+from dynamo.core.ids import TAG_START, check_encoded_key
 from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Siblings
 from dynamo.core.stamps import is_plausible
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError
-
-Outcome = Literal["restored", "kept", "deleted", "expired"]
-"""The result for one key. "kept" means that it already had the dumped values, or newer ones."""
 
 _COUNTER_MAX: Final = 2**62
 """The highest clock counter in a dumped state.
@@ -65,10 +44,23 @@ class DumpedState(NamedTuple):
     encoded: bytes
     plain_until_ms: int
 
+    @property
+    def is_datatype(self) -> bool:
+        """Whether it has no plain object."""
+        values = values_of(decode_siblings(self.encoded))
+        return all(value.datatype_state or value.deleted for value in values)
+
     def restored(
-        self, held: bytes, conflicts: Conflicts, now_ms: int, *, is_own: bool, undelete: bool
+        self,
+        held: bytes,
+        conflicts: Conflicts,
+        now_ms: int,
+        *,
+        is_own: bool,
+        undelete: bool,
+        replace: bool = False,
     ) -> tuple[Outcome, bytes]:
-        """Like the module's `restored`, but on encoded states; b"" means nothing to store.
+        """Like `restoring.restored`, but on encoded states; b"" means nothing to store.
 
         Most keys have one plain value, and are either new or already restored. They need no merge.
         """
@@ -77,11 +69,17 @@ class DumpedState(NamedTuple):
                 return "restored", self.encoded
             if held == self.encoded:
                 return "kept", held
-            if is_own and held in (b"", reissued := _plain_with_new_dots(self.encoded)):
+            if is_own and held in (b"", reissued := plain_with_new_dots(self.encoded)):
                 return "kept" if held else "restored", reissued
         dumped = decode_siblings(self.encoded)
         outcome, state = restored(
-            dumped, decode_siblings(held), conflicts, now_ms, is_own=is_own, undelete=undelete
+            dumped,
+            decode_siblings(held),
+            conflicts,
+            now_ms,
+            is_own=is_own,
+            undelete=undelete,
+            replace=replace,
         )
         return outcome, b"" if state is None else encode_siblings(state)
 
@@ -175,77 +173,3 @@ def _check_value(value: Value) -> None:
             incarnation.value  # noqa: B018  as a read would compute it
         except RecursionError as error:
             raise CodecError("its data type is nested too deeply") from error
-
-
-def restored(
-    dumped: Siblings,
-    held: Siblings,
-    conflicts: Conflicts,
-    now_ms: int,
-    *,
-    is_own: bool,
-    undelete: bool,
-) -> tuple[Outcome, Siblings | None]:
-    """Restore one key. Returns the outcome, and the state to store or None for no change.
-
-    Args:
-        dumped: its state in the dump.
-        held: the merge of its replicas.
-        conflicts: the policy of its bucket.
-        now_ms: the cluster time.
-        is_own: the dump was made of this cluster.
-        undelete: bring its values back if it is deleted.
-    """
-    if not _shows_value(dumped, conflicts, now_ms):
-        return "expired", None
-    if held.is_empty:
-        return "restored", _with_new_dots(
-            dumped, held.supersede(dumped.seen())
-        ) if is_own else dumped
-    merged = held.merge(dumped)
-    if is_own and merged is not held:
-        # Keep the values that the dump's clock does not cover: they were written later, or restored
-        # from an older dump.
-        is_newer = dumped.clock().covers(held.clock()) or _written_ms(dumped) > _written_ms(held)
-        merged = _with_new_dots(dumped, held.supersede(dumped.seen())) if is_newer else held
-    # A deleted key stays deleted, even if the dumped values are concurrent with the delete, unless
-    # the dump's clock covers the delete.
-    stays_deleted = not (
-        _shows_value(held, conflicts, now_ms) or dumped.clock().covers(held.clock())
-    )
-    if _shows_value(merged, conflicts, now_ms) and not stays_deleted:
-        return "kept" if merged is held else "restored", merged
-    if not undelete:
-        return "deleted", None
-    return "restored", _with_new_dots(dumped, held.supersede(held.merge(dumped).seen()))
-
-
-def _written_ms(state: Siblings) -> int:
-    return max((value.modified_at_ms for value in values_of(state)), default=0)
-
-
-def _shows_value(state: Siblings, conflicts: Conflicts, now_ms: int) -> bool:
-    if holds_datatype(state):
-        return content_of(values_of(state), now_ms) is not None
-    return any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts))
-
-
-def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
-    """`replaced` plus the dumped values under new dots, with their touches applied."""
-    # Keep the order of the dots: among values with equal times, reads return the highest dot.
-    by_dot = sorted(expiry.values_of(dumped), key=lambda entry: entry[0], reverse=True)
-    values = tuple(unstamped(encode_value(value)) for _, value in by_dot)
-    actor = _new_actor(encode_siblings(dumped), encode_siblings(replaced))
-    return Siblings({**replaced.entries, actor: (len(values), values)})
-
-
-def _plain_with_new_dots(encoded: bytes) -> bytes:
-    """`_with_new_dots` for one plain value whose key the cluster does not hold."""
-    seen, value = split_single_value(encoded)
-    return with_first_value(seen, _new_actor(encoded, seen), unstamped(value))
-
-
-def _new_actor(dumped: bytes, replaced: bytes) -> Actor:
-    digest = hashlib.blake2b(replaced, digest_size=ACTOR_BYTES)
-    digest.update(dumped)
-    return Actor(digest.digest())

@@ -1,5 +1,6 @@
 """The handlers for `/admin/dump` and `/admin/restore`. Bodies and answers are MessagePack."""
 
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, TypeVar
@@ -14,6 +15,8 @@ from dynamo.core.dumps.contents import (
     decode,
     encode,
 )
+from dynamo.core.ids import decode_key
+from dynamo.errors import BadRequest
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import VARY, HttpReply
@@ -36,7 +39,21 @@ class DumpRequests:
         self.begin = partial(_answer, small_bodies, Selection, api.dumps.begin)
         self.page = partial(_answer, small_bodies, PageWanted, api.dumps.page)
         self.prepare = partial(_answer, large_bodies, Preparation, api.dumps.prepare)
-        self.restore = partial(_answer, large_bodies, PageGiven, api.dumps.restore)
+        self.restore = partial(_answer, large_bodies, PageGiven, partial(_restore, api))
+
+
+async def _restore(api: Api, given: PageGiven) -> object:
+    """The outcome of each key. An earlier release's command gets counts, or fails at a conflict."""
+    outcomes = await api.dumps.restore(given)
+    if given.replace is not None:
+        return outcomes
+    if "conflict" in outcomes:
+        key = decode_key(given.keys[outcomes.index("conflict")]).key
+        raise BadRequest(
+            f"the key {key!r:.100} has another value, which cannot be merged and stays: run the"
+            " command again with the same release as the nodes"
+        )
+    return dict(Counter(outcomes))
 
 
 async def _answer(

@@ -115,7 +115,7 @@ class TransferRequests:
             if isinstance(outcome, DynamoError):
                 render_failure(api, result, outcome, is_read=False)
             else:
-                result.status = 204 if write.replaces or outcome[0].number else 412
+                result.status = 204 if write.replaces or any(one.number for one in outcome) else 412
         failed = sum(result.error is not None for result in results)
         return HttpReply(200, JSON + VARY, bulk.to_json(bulk.Results(failed, results)))
 

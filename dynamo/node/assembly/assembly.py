@@ -233,7 +233,9 @@ class Assembly(Foundation, ABC):
         self._report_requests = ReportRequests(view, send, ctx.clock_s)
         hints = partial(self._report_requests.ask, "hints", Hints)
         self.dump_reader = DumpReader(view, time, replicas, DumpedChunks(view, self.chunks), hints)
-        self.dump_restorer = DumpRestorer(ctx, view, time, replicas)
+        self.dump_restorer = DumpRestorer(
+            ctx, view, time, replicas, self.modes, self.coordinator.update
+        )
 
     def _build_regions(self, wire: RegionWire) -> None:
         def unfit() -> str:

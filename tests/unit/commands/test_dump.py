@@ -6,6 +6,7 @@ import asyncio
 import gzip
 import io
 import os
+import shlex
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -197,3 +198,16 @@ async def test_a_pipe_is_judged_like_a_file():
             for pipe in (None, Pipe(DUMP.read_bytes())):
                 done = await target.run("restore", *words, "-" if pipe else str(DUMP), input=pipe)
                 assert (done.exit_code, done.stderr.count(said)) == (status, 1)
+
+
+async def test_a_conflict_is_named_with_the_command_that_resolves_it():
+    async with served(NAMES) as source, served() as target:
+        await source.run("dump", "my dump")
+        target.node.stores.objects.minter.renew()  # both nodes have drawn the same actor
+        await target.bucket.put("k7", b"mine")
+        done = await target.run("restore", "--bucket", "b", "my dump")
+        assert (done.exit_code, await target.names()) == (3, NAMES)
+        assert "conflict: default/b/k7\n" in done.stdout
+        assert (await target.bucket.get("k7")).siblings[0].body == b"mine"
+        assert (await target.run(*shlex.split(done.stderr.splitlines()[-1])[1:])).exit_code == 0
+        assert (await target.bucket.get("k7")).siblings[0].body == b"v"

@@ -26,7 +26,8 @@ from dynamo.core.dumps.contents import (
     Selection,
 )
 from dynamo.core.dumps.frames import FIRST_LINE, FrameReader, FrameWriter
-from dynamo.core.dumps.states import checked_states, restored
+from dynamo.core.dumps.restoring import restored
+from dynamo.core.dumps.states import checked_states
 from dynamo.core.expiry import values_of
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorum import Conflicts

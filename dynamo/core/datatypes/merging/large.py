@@ -14,6 +14,7 @@ from dynamo.core.datatypes.content import Children, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_outline
 from dynamo.core.datatypes.members.rewrite import (
     BATCH_MEMBERS,
+    MemberRule,
     Rewrite,
     as_inputs,
     keys_in_common,
@@ -109,14 +110,19 @@ def share_an_entry(one: ContentNode, other: ContentNode) -> bool:
     """Whether two collections have entries with the same dot, at the root or in the same member."""
     if _shared(b"", [ContentNode(one.entries), ContentNode(other.entries)]):
         return True
+    # If the members are unreadable, True is safe, as it leads to the later expiry.
+    return may_keep_a_member(_shared, *sorted((one, other), key=lambda root: len(root.children)))
+
+
+def may_keep_a_member(rule: MemberRule, one: ContentNode, other: ContentNode) -> bool:
+    """Whether `rule` keeps a member of `one`, given its copy in `other`; True without chunks."""
     if is_outline(one) or is_outline(other):
-        return True  # the members are unreadable; True is safe, as it leads to the later expiry
-    small, large = sorted(as_inputs([one, other]), key=len)
-    first = islice(small.members_from(0), BATCH_MEMBERS)
-    if any(_shared(name, [node, large.get(name)]) for name, node in first):
         return True
-    keys = small.trie_keys
-    return bool(rewritten(Rewrite(_shared, _shared, [small, large], small, keys(), keys())))
+    ours, theirs = inputs = as_inputs([one, other])
+    first = islice(ours.members_from(0), BATCH_MEMBERS)
+    if any(rule(name, [node, theirs.get(name)]) for name, node in first):
+        return True
+    return bool(rewritten(Rewrite(rule, rule, inputs, ours, ours.trie_keys(), ours.trie_keys())))
 
 
 def _shared(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:

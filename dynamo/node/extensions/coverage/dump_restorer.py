@@ -3,31 +3,43 @@
 Only primaries count towards W, and no hints are kept: a restore would fill their space, and
 anti-entropy brings the keys to a replica that is down. Each page waits for all primaries that can
 be reached, so that the slowest does not fall behind.
+
+A data type is restored by an update instead if its key has an order, so that no write comes between
+the decision and its result. The same goes for large collections whose members must be compared.
 """
 
 import asyncio
-from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import replace
-from typing import Final, NamedTuple
+import dataclasses
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
+from dynamo.core.chunks.heads import roots_of
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.codec import clock_of
-from dynamo.core.dumps.states import DumpedState, Outcome
+from dynamo.core.datatypes.operations import MergeDumped, Update
+from dynamo.core.dumps.restoring import Outcome
+from dynamo.core.dumps.states import DumpedState
+from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId, decode_key, prefixes_of
-from dynamo.core.quorum import Conflicts, WriteQuorum
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage import scans
-from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
+from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient, GatheredKey
+from dynamo.node.extensions.ordering.modes import UpdateModes
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
+from dynamo.node.requests.key_request import KeyRequest
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 PAGE_S: Final = 5.0
 """After this time a page is answered with the keys restored so far."""
+
+UPDATES_AT_ONCE: Final = 128
+_UPDATE_HEADER_BYTES: Final = 64
 
 
 class _RestoreGroup(NamedTuple):
@@ -37,6 +49,8 @@ class _RestoreGroup(NamedTuple):
     quorum: WriteQuorum
     preference: PreferenceList
     reachable: Sequence[NodeId]
+    read: ReadQuorum
+    is_ordered: bool
 
 
 class DumpRestorer:
@@ -48,7 +62,12 @@ class DumpRestorer:
         view: ClusterView,
         time: ClusterTime,
         replica_client: BulkReplicaClient,
+        modes: UpdateModes,
+        update: Callable[..., KeyRequest[Any]],
     ) -> None:
+        self._modes = modes
+        self._update = update
+        self._update_bytes_max = ctx.config.siblings_bytes_max - _UPDATE_HEADER_BYTES
         self._view = view
         self._replica_client = replica_client
         self._cluster_ms = time.passed_ms
@@ -57,11 +76,11 @@ class DumpRestorer:
         self._clock_s = asyncio.get_running_loop().time
 
     async def page(
-        self, states: Mapping[bytes, DumpedState], *, is_own: bool, undelete: bool
-    ) -> Counter[Outcome]:
+        self, states: Mapping[bytes, DumpedState], *, is_own: bool, undelete: bool, replace: bool
+    ) -> list[Outcome]:
         """Restore the first of these encoded keys: as many as time allows, and at least one.
 
-        The flags are those of `restored` in `core/dumps/states.py`.
+        The flags are those of `restored` in `core/dumps/restoring.py`.
 
         It can be repeated after any error.
 
@@ -71,23 +90,34 @@ class DumpRestorer:
             RequestError: the replicas have changed, or failed in between.
         """
         until_s, keys = self._clock_s() + PAGE_S, list(states)
-        outcomes: Counter[Outcome] = Counter()
-        while (done := outcomes.total()) < len(keys) and (not done or self._clock_s() < until_s):
+        outcomes: dict[bytes, Outcome] = {}
+        while (done := len(outcomes)) < len(keys) and (not done or self._clock_s() < until_s):
             epoch, began_s = self._view.ring.epoch, self._clock_s()
             groups = self._groups(keys[done : done + scans.PAGE_KEYS])
             nodes = {key: group.reachable for key, group in groups.items()}
             found = await self._replica_client.read(list(groups), nodes.__getitem__, epoch)
             now_ms = self._cluster_ms()
             lacking: dict[NodeId, dict[bytes, bytes]] = defaultdict(dict)
+            updates: list[tuple[bytes, MergeDumped]] = []
             for copies in found:
                 key, group = copies.key, groups[copies.key]
                 _require_quorum(group, copies.clocks, {})
                 # In a shared bucket, the actors in the dump may still be writing in another region.
                 may_run = is_own or self._view.regions.region_config.share_of(key) is not None
                 outcome, state = states[key].restored(
-                    copies.state, group.conflicts, now_ms, is_own=may_run, undelete=undelete
+                    copies.state,
+                    group.conflicts,
+                    now_ms,
+                    is_own=may_run,
+                    undelete=undelete,
+                    replace=replace,
                 )
-                outcomes[outcome] += 1
+                outcomes[key] = outcome
+                if self._needs_update(group, states[key], copies, outcome):
+                    updates.append(
+                        (key, MergeDumped(states[key].encoded, may_run, undelete, replace))
+                    )
+                    continue
                 clock = clock_of(state)
                 for node in group.reachable if state else ():
                     if copies.clocks.get(node) != clock:
@@ -96,6 +126,42 @@ class DumpRestorer:
             if self._clock_s() > began_s + self._stragglers_s_max:
                 raise DeadlineExceeded
             await self._store(lacking, groups, epoch)
+            for at in range(0, len(updates), UPDATES_AT_ONCE):
+                outcomes |= await self._updated(dict(updates[at : at + UPDATES_AT_ONCE]), groups)
+        return [*outcomes.values()]
+
+    def _needs_update(
+        self, group: _RestoreGroup, dumped: DumpedState, held: GatheredKey, outcome: Outcome
+    ) -> bool:
+        """Whether the key's coordinator must decide again what a plain read has suggested."""
+        may_race = group.is_ordered and (outcome == "restored" or len({*held.clocks.values()}) > 1)
+        may_compare = bool(held.state) and outcome != "kept"
+        return (
+            (may_race or (may_compare and any(map(roots_of, (dumped.encoded, held.state)))))
+            and self._view.level >= Feature.ORDERED_RESTORES.level
+            and len(dumped.encoded) <= self._update_bytes_max
+            and dumped.is_datatype
+        )
+
+    async def _updated(
+        self, operations: Mapping[bytes, MergeDumped], groups: Mapping[bytes, _RestoreGroup]
+    ) -> dict[bytes, Outcome]:
+        requests = [
+            self._update(
+                decode_key(key),
+                Update((one,)),
+                groups[key].read,
+                groups[key].quorum,
+                timeout_s=PAGE_S,
+            )
+            for key, one in operations.items()
+        ]
+        outcomes = {}
+        replies = await asyncio.gather(*map(_result_of, requests), return_exceptions=True)
+        for key, reply in zip(operations, replies, strict=True):
+            if isinstance(reply, BaseException):
+                raise reply
+            outcomes[key] = reply
         return outcomes
 
     def _groups(self, keys: Sequence[bytes]) -> dict[bytes, _RestoreGroup]:
@@ -112,10 +178,14 @@ class DumpRestorer:
         properties = self._view.properties.of((bucket_type, bucket))
         if properties is None:
             raise UnknownBucketType(bucket_type)
-        quorum = replace(properties.write_quorum(), sloppy=False)
+        quorum = dataclasses.replace(properties.write_quorum(), sloppy=False)
         route = self._view.route(key, quorum.n, sloppy=False)
         nodes = [slot.node for slot in route.slots]
-        return _RestoreGroup(properties.conflicts, quorum, route.preference, nodes)
+        read = dataclasses.replace(properties.read_quorum(), sloppy=False)
+        is_ordered = (bucket_type, bucket) in self._modes.strict
+        return _RestoreGroup(
+            properties.conflicts, quorum, route.preference, nodes, read, is_ordered
+        )
 
     async def _store(
         self,
@@ -146,6 +216,11 @@ class DumpRestorer:
                 keys, size_bytes = [], len(key) + len(state)
             keys.append(key)
         yield keys
+
+
+async def _result_of(update: KeyRequest[Any]) -> Outcome:
+    outcome: Outcome = (await update).results[0].reason
+    return outcome
 
 
 def _put(keys: list[bytes], states: Mapping[bytes, bytes], epoch: int) -> ReplicaPut | ReplicaPuts:

@@ -5,7 +5,7 @@ from typing import Any, TypeVar
 
 from msgspec import field
 
-from dynamo.core.datatypes.operations import Hold, Result, Update
+from dynamo.core.datatypes.operations import Hold, MergeDumped, Result, Update
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Clock, Context, Siblings
@@ -66,6 +66,12 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     clock: bytes = b""
 
     RESULT_FIELDS = (*WriteRequest.RESULT_FIELDS, "results", "clock")
+
+    @property
+    def dumped(self) -> MergeDumped | None:
+        """Its operation, if it restores a key."""
+        operations = self.change.operations
+        return only if len(operations) == 1 and type(only := operations[0]) is MergeDumped else None
 
     def follow_up(self, update: Update) -> "UpdateRequest[Siblings]":
         """An extra update on behalf of this one. Its result is the state that it has read."""

@@ -23,6 +23,7 @@ from dynamo.core.datatypes.operations import (
     names_an_instant,
 )
 from dynamo.core.datatypes.updates import RunScript
+from dynamo.core.dumps.restoring import state_after_restore
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.features import Feature
 from dynamo.core.ids import TAG_BYTE, Actor, generation_of
@@ -224,9 +225,13 @@ class Updater:
             minted_count = self._minted_count_for(
                 forest, before, (actor, minted_count, request.attempt.sends_until_s)
             )
-        updated = updates.state_after_update(
-            before, actor, minted_count, update, moment, self._siblings_bytes_max, self._run_script
-        )
+        bytes_max = self._siblings_bytes_max
+        if (dumped := request.dumped) is not None:
+            updated = state_after_restore(before, actor, minted_count, dumped, moment, bytes_max)
+        else:
+            updated = updates.state_after_update(
+                before, actor, minted_count, update, moment, bytes_max, self._run_script
+            )
         if updated.is_stamped:
             self._require_time(request)
         if updated.has_won and share is not None:

@@ -5,7 +5,7 @@ no chunk (`KeyChunks.batch_for_head`).
 """
 
 from dynamo.core.chunks.forest import Unfinished
-from dynamo.core.chunks.heads import roots_in
+from dynamo.core.chunks.heads import roots_in, roots_of
 from dynamo.core.codec import encode_siblings
 from dynamo.core.siblings import Siblings
 from dynamo.core.tally import QuorumVerdict, Tally
@@ -53,6 +53,8 @@ class UpdateWriter:
             request.attempt.pauses_left -= obstacle.forest.has_paused
             await forests.finish(key, obstacle, until_s)
             return False
+        if request.dumped is not None:
+            roots = sorted({*roots, *roots_of(request.dumped.state)})
         can_spare = self._can_spare_own_copy(request)
         try:
             return not await forests.catch_up(key, roots, obstacle, until_s, can_spare=can_spare)

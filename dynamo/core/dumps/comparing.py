@@ -1,0 +1,88 @@
+"""Compares what a data type holds in a dump with what it holds in the cluster.
+
+An answer that depends on the members of a large collection is False without their chunks.
+"""
+
+from msgspec import Struct
+
+from dynamo.core.datatypes.content import Content, ContentNode, FloatRun, Kind, Run
+from dynamo.core.datatypes.members.chunked import is_chunked, is_outline
+from dynamo.core.datatypes.members.rewrite import MemberRule
+from dynamo.core.datatypes.merging import large
+from dynamo.core.datatypes.merging.trees import has_removed
+from dynamo.core.ids import Actor
+from dynamo.core.siblings import Context
+
+
+def are_related(dumped: Content, live: Content) -> bool:
+    """Whether both go back to one creation of the key, or have been merged before."""
+    roots = dumped.root, live.root
+    if dumped.kind is not live.kind or dumped.created_at_ms == live.created_at_ms:
+        return dumped.kind is live.kind
+    if any(map(is_chunked, roots)):
+        return not any(map(is_outline, roots)) and large.share_an_entry(*roots)
+    return not dumped.root.dots.isdisjoint(live.root.dots)
+
+
+def is_contained(dumped: Content, live: Content) -> bool:
+    """Whether the live key shows all that the dumped one shows."""
+    if dumped.kind is not live.kind or len(dumped.root.children) > len(live.root.children):
+        return False
+    if dumped.kind in (Kind.LIST, Kind.HLL):
+        is_large = is_chunked(dumped.root) or is_chunked(live.root)
+        return dumped.kind is Kind.LIST and not is_large and dumped.value == live.value
+    return _lacking(b"", [dumped.root, live.root]) is None
+
+
+def can_join(dumped: Content, live: Content, common: Context) -> bool:
+    """Whether the join keeps all of both. `common` has the dots that both have seen.
+
+    It would keep one of two kinds, one of two texts or scores of a member, and one element for each
+    position of two lists. And a key without an expiry would adopt that of an unrelated one.
+    """
+    if dumped.kind is not live.kind or live.kind is Kind.LIST:
+        return False
+    one_expires = (dumped.expires_at_ms is None) != (live.expires_at_ms is None)
+    if one_expires and not are_related(dumped, live):
+        return False
+    clashing = _Clashing(tuple(sorted(common.items())))
+    return live.kind in (Kind.SET, Kind.GSET) or clashing(b"", [dumped.root, live.root]) is None
+
+
+def _lacking(_name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
+    """A `MemberRule` that keeps a dumped member unless the live one shows the same."""
+    dumped, live = nodes
+    if dumped is None or live is None or (dumped.text, dumped.score) != (live.text, live.score):
+        return dumped
+    return dumped if _may_keep_a_member(_lacking, dumped, live) else None
+
+
+class _Clashing(Struct, frozen=True):
+    """A `MemberRule` that keeps a member if the changes of both sides cannot all take effect."""
+
+    common: tuple[tuple[Actor, int], ...]
+
+    def __call__(self, _name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
+        dumped, live = nodes
+        if dumped is None or live is None:
+            return None
+        old, new = self._changes(dumped), self._changes(live)
+        # Live increments can follow a dumped number. A live assignment must read as it was written.
+        only_adds = all(isinstance(entry, Run | FloatRun) for entry in new.entries)
+        if only_adds:
+            clashes = old.number is None
+        else:
+            adds = any(isinstance(entry, Run | FloatRun) for entry in old.entries)
+            clashes = adds or (old.text, old.score) != (new.text, new.score)
+        is_kept = (clashes and old.exists and new.exists) or _may_keep_a_member(self, dumped, live)
+        return dumped if is_kept else None
+
+    def _changes(self, node: ContentNode) -> ContentNode:
+        common = dict(self.common)
+        return ContentNode(tuple(one for one in node.entries if not has_removed(common, one)))
+
+
+def _may_keep_a_member(rule: MemberRule, one: ContentNode, other: ContentNode) -> bool:
+    if is_chunked(one) or is_chunked(other):
+        return large.may_keep_a_member(rule, one, other)
+    return any(rule(name, [node, other.children.get(name)]) for name, node in one.children.items())

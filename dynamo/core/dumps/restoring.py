@@ -1,0 +1,244 @@
+"""Decides what a restore, or the import of a large collection, makes of one key.
+
+    the live key                                          outcome
+    is missing, or is an earlier state of the dumped      restored
+    is a later state of the dumped, or shows all of it    kept
+    is deleted                                            deleted; with `undelete`, restored
+    can be merged so that all of both is kept             restored
+    is anything else                                      conflict; with `replace`, restored
+
+A clock alone does not show a later state. An actor counts its writes over all keys, so a key that
+begins anew after a flush or a delete covers the old dots. A data type also has its time of creation
+(`comparing.py`). A PUT or SET has no need of that, as it replaces the whole value.
+
+Dumped values cannot keep their dots in two cases:
+
+* The cluster's clock of the key covers them, as after a delete.
+* The dump is of this very cluster, which has since deleted the key and collected its tombstone. The
+  actor of a dumped value may still run. It would give its next write of the key the dot after the
+  dumped one (`Siblings.write`), which it has used before. A context from before the delete, or a
+  tombstone that one replica still has, would then replace a write that it has never seen.
+
+In both cases the values are *reissued*: they get new dots, under an actor that never writes. That
+actor is a hash of the states, so two concurrent restores make the same dots. The values lose their
+stamps, which later writes may have outranked.
+"""
+
+import hashlib
+from functools import reduce
+from typing import Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from dynamo.core import expiry
+from dynamo.core.chunks.forest import Forest
+from dynamo.core.codec import (
+    decode_siblings,
+    encode_siblings,
+    encode_value,
+    split_single_value,
+    unstamped,
+    with_first_value,
+)
+from dynamo.core.conflicts import visible_values
+from dynamo.core.datatypes.content import Content, Text
+from dynamo.core.datatypes.join import content_of, holds_datatype, values_of, versions_of
+from dynamo.core.datatypes.merging.deletes import without_ended
+from dynamo.core.datatypes.moment import Moment
+from dynamo.core.datatypes.operations import MergeDumped, Result, Update
+from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
+from dynamo.core.dumps.comparing import are_related, can_join, is_contained
+from dynamo.core.ids import ACTOR_BYTES, Actor
+from dynamo.core.quorum import Conflicts
+from dynamo.core.siblings import EMPTY, Context, Siblings, join_contexts
+from dynamo.core.values import Value
+
+Outcome = Literal["restored", "kept", "deleted", "expired", "conflict"]
+
+
+def restored(
+    dumped: Siblings,
+    held: Siblings,
+    conflicts: Conflicts,
+    now_ms: int,
+    forest: Forest | None = None,
+    *,
+    is_own: bool,
+    undelete: bool,
+    replace: bool = False,
+) -> tuple[Outcome, Siblings | None]:
+    """Restore one key. Returns the outcome, and the state to store or None for no change.
+
+    Args:
+        dumped: its state in the dump.
+        held: the merge of its replicas.
+        conflicts: the policy of its bucket.
+        now_ms: the cluster time.
+        forest: the chunks of both. Without them, members that cannot be compared are a conflict.
+        is_own: the dump was made of this cluster.
+        undelete: bring its values back if it is deleted.
+        replace: resolve a conflict in favour of the dump.
+    """
+    old, live = (_Side.of(state, conflicts, now_ms, forest) for state in (dumped, held))
+    if not old.shown:
+        return "expired", None
+    if held.is_empty or (_covers(dumped.seen(), live.seen) and not _covers(live.seen, old.seen)):
+        keeps_dots = not is_own and dumped.clock().covers(held.clock())
+        return "restored", dumped if keeps_dots else _in_place_of(dumped, held)
+    if not live.shown:
+        outcome: Outcome = "deleted"
+    elif _covers(held.seen() if is_own else live.seen, old.seen):
+        if _is_later_state(old, live) or _is_contained(old, live):
+            return "kept", held
+        # The key has begun anew. That is no conflict if it surely had the dumped values before.
+        had_them = not is_own or _covers(held.seen(), _in_place_of(dumped, EMPTY).seen())
+        outcome = "deleted" if had_them and not undelete else "conflict"
+    elif _can_merge(old, live, conflicts, is_own=is_own):
+        return "restored", _merged(dumped, held, is_own=is_own)
+    elif _is_contained(old, live):
+        return "kept", held
+    else:
+        outcome = "conflict"
+    if undelete if outcome == "deleted" else replace:
+        return "restored", _in_place_of(dumped, held)
+    return outcome, None
+
+
+def state_after_restore(
+    held: Siblings,
+    actor: Actor,
+    minted_count: int,
+    given: MergeDumped,
+    moment: Moment,
+    bytes_max: int,
+) -> UpdateOutcome:
+    """`restored` as an update (`state_after_update`).
+
+    An ordered update writes the result as one stamped value. So it is never joined with a
+    concurrent write, even if it fails and stays on one replica.
+    """
+    outcome, state = restored(
+        decode_siblings(given.state),
+        held,
+        Conflicts.SIBLINGS,
+        moment.read_at_ms,
+        moment.forest,
+        is_own=given.is_own,
+        undelete=given.undelete,
+        replace=given.replace,
+    )
+    is_restored = outcome == "restored"
+    if is_restored and moment.stamping is not None:
+        moment = moment._replace(stamping=replace(moment.stamping, base=b""))
+    updated = state_after_update(state or held, actor, minted_count, Update(()), moment, bytes_max)
+    return updated._replace(
+        results=[Result(reason=outcome)], is_changed=updated.is_changed or is_restored
+    )
+
+
+class _Side(Struct, frozen=True):
+    """The dumped or the live key.
+
+    Attributes:
+        values: its siblings.
+        shown: those that a read returns or joins; none if the key is missing.
+        content: their join, if all are of a data type.
+        seen: its clock, without the writes that only gave a data type a new dot or stamp.
+    """
+
+    values: list[Value]
+    shown: list[Value]
+    content: Content | None
+    seen: Context
+
+    @staticmethod
+    def of(state: Siblings, conflicts: Conflicts, now_ms: int, forest: Forest | None) -> "_Side":
+        values = values_of(state)
+        if not holds_datatype(state):
+            shown = [one for _, one in visible_values(state, conflicts) if one.is_alive(now_ms)]
+            return _Side(values, shown, None, state.seen())
+        content, seen = content_of(values, now_ms, forest), state.seen()
+        shown = [one for one in values if content and one.is_alive(now_ms)]
+        if all(one.datatype_state and not one.deleted for one in values):
+            seen = reduce(join_contexts, [one.seen for one in versions_of(values)])
+        return _Side(values, shown, content if all(v.datatype_state for v in shown) else None, seen)
+
+    @property
+    def written_ms(self) -> int:
+        return max(value.modified_at_ms for value in self.values)
+
+
+def _covers(one: Context, other: Context) -> bool:
+    return all(one.get(actor, 0) >= counter for actor, counter in other.items())
+
+
+def _is_later_state(old: _Side, live: _Side) -> bool:
+    """Whether a live key whose clock covers the dumped one has changed or overwritten it."""
+    if live.content is None or any(isinstance(one, Text) for one in live.content.root.entries):
+        return True
+    return old.content is not None and are_related(old.content, live.content)
+
+
+def _is_contained(old: _Side, live: _Side) -> bool:
+    if old.content and live.content:
+        return is_contained(old.content, live.content)
+    ours, theirs = (
+        {
+            (v.body, v.content_type, v.content_encoding, v.meta, v.links, v.indexes)
+            for v in side.shown
+        }
+        for side in (old, live)
+    )
+    return ours <= theirs
+
+
+def _can_merge(old: _Side, live: _Side, conflicts: Conflicts, *, is_own: bool) -> bool:
+    """Whether the merge of two concurrent states loses nothing."""
+    common = {one: min(at, live.seen[one]) for one, at in old.seen.items() if one in live.seen}
+    if old.content and live.content:
+        versions = versions_of(old.values + live.values)
+        # Unrelated keys of one cluster would take each other's entries for removed.
+        return (
+            (not (is_own or common) or are_related(old.content, live.content))
+            and without_ended(versions) == versions
+            and can_join(old.content, live.content, common)
+        )
+    if any(value.datatype_state for value in old.shown + live.shown):
+        return False
+    if is_own and old.written_ms <= live.written_ms:  # it may have been deleted in between
+        return False
+    # A value that was reissued from an earlier dump is the only write of its actor.
+    unseen = [at for one, at in live.seen.items() if at > old.seen.get(one, 0)]
+    return conflicts is Conflicts.SIBLINGS or (is_own and bool(common) and {*unseen} == {1})
+
+
+def _merged(dumped: Siblings, held: Siblings, *, is_own: bool) -> Siblings:
+    if is_own or not dumped.clock().missing_from(held.clock()):
+        return _with_new_dots(dumped, held.supersede(dumped.seen()))
+    return held.merge(dumped)
+
+
+def _in_place_of(dumped: Siblings, held: Siblings) -> Siblings:
+    return _with_new_dots(dumped, held.supersede(held.merge(dumped).seen()))
+
+
+def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
+    """`replaced` plus the dumped values under new dots, with their touches applied."""
+    # Keep the order of the dots: among values with equal times, reads return the highest dot.
+    by_dot = sorted(expiry.values_of(dumped), key=lambda entry: entry[0], reverse=True)
+    values = tuple(unstamped(encode_value(value)) for _, value in by_dot)
+    actor = _new_actor(encode_siblings(dumped), encode_siblings(replaced))
+    return Siblings({**replaced.entries, actor: (len(values), values)})
+
+
+def plain_with_new_dots(encoded: bytes) -> bytes:
+    """`_with_new_dots` for one plain value whose key the cluster does not hold."""
+    seen, value = split_single_value(encoded)
+    return with_first_value(seen, _new_actor(encoded, seen), unstamped(value))
+
+
+def _new_actor(dumped: bytes, replaced: bytes) -> Actor:
+    digest = hashlib.blake2b(replaced, digest_size=ACTOR_BYTES)
+    digest.update(dumped)
+    return Actor(digest.digest())

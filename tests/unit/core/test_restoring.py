@@ -1,0 +1,129 @@
+"""What a restore or import makes of a key that has begun independently in the cluster."""
+
+import pytest
+
+from dynamo.core.codec import encode_value
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.moment import Moment
+from dynamo.core.datatypes.operations import (
+    Add,
+    AddInteger,
+    AddScores,
+    Assign,
+    Observe,
+    PushElements,
+    SetText,
+    Touch,
+    Update,
+)
+from dynamo.core.datatypes.updates import state_after_update
+from dynamo.core.dumps.restoring import restored
+from dynamo.core.quorum import Conflicts
+from dynamo.core.siblings import EMPTY
+from dynamo.core.transfers import RedisWrite
+from dynamo.core.values import Value
+
+A, B = b"a" * 8, b"b" * 8
+INCR, EXPIRE = AddInteger(Kind.STRING, 1), Touch(999)
+
+
+def written(actor, at_ms, *operations, state=EMPTY):
+    update, moment = Update(operations, is_atomic=True), Moment(at_ms, at_ms, 0, 3, is_ordered=True)
+    return state_after_update(state, actor, at_ms, update, moment, 2**20).state
+
+
+def restore(dumped, held, conflicts=Conflicts.SIBLINGS, **how):
+    return restored(dumped, held, conflicts, 50, **{"is_own": False, "undelete": True, **how})
+
+
+def shown(state):
+    return content_of(values_of(state), 50).value
+
+
+def sadd(member):
+    return Add(Kind.SET, (member,))
+
+
+def hset(**fields):
+    return Assign(Kind.HASH, {name.encode(): text for name, text in fields.items()})
+
+
+def register(text):
+    return Assign(Kind.MAP, {b"r_register": text}, (b"m_map",))
+
+
+@pytest.mark.parametrize("live_ms", [5, 20])
+@pytest.mark.parametrize(
+    ("old", "new", "both"),
+    [
+        ([sadd(b"a")], [sadd(b"b")], [b"a", b"b"]),
+        ([sadd(b"a"), EXPIRE], [sadd(b"b"), Touch(99)], [b"a", b"b"]),
+        ([hset(a=b"1")], [hset(a=b"1", b=b"2")], {b"a": b"1", b"b": b"2"}),
+        ([INCR], [INCR], b"2"),
+        ([SetText(b"7")], [INCR], b"8"),
+        ([Observe((b"a",), 14)], [Observe((b"b",), 14)], 2),
+        ([INCR], [SetText(b"7")], None),
+        ([SetText(b"a")], [INCR], None),
+        ([SetText(b"a")], [SetText(b"b")], None),
+        ([hset(a=b"1")], [hset(a=b"2")], None),
+        ([register(b"1")], [register(b"2")], None),
+        ([AddScores(((b"a", 9.0),))], [AddScores(((b"a", 1.0),))], None),
+        ([PushElements((b"a", b"b"))], [PushElements((b"x",))], None),
+        ([sadd(b"a")], [hset(a=b"1")], None),
+        ([sadd(b"a"), EXPIRE], [sadd(b"b")], None),
+        ([sadd(b"a")], [sadd(b"b"), EXPIRE], None),
+    ],
+)
+def test_all_of_both_is_kept_or_the_key_is_a_conflict(old, new, both, live_ms):
+    dumped, held = written(A, 10, *old), written(B, live_ms, *new)
+    if both is None:
+        assert restore(dumped, held) == ("conflict", None)
+    outcome, after = restore(dumped, held, replace=True)
+    assert (outcome, shown(after)) == ("restored", both or shown(dumped))
+    assert restore(dumped, after) == ("kept", after)
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_later_dump_keeps_the_sibling_that_an_earlier_one_had(is_own):
+    monday = written(A, 10, sadd(b"a"))
+    tuesday = monday.merge(written(B, 20, sadd(b"b")))
+    _, held = restore(monday, EMPTY, is_own=is_own)
+    assert shown(restore(tuesday, held, is_own=is_own)[1]) == [b"a", b"b"]
+
+
+def test_copies_of_a_hash_merge_unless_both_have_changed_one_field():
+    first = written(A, 10, hset(a=b"0", b=b"0"))
+    dumped = written(A, 20, hset(a=b"1"), state=first)
+    _, after = restore(dumped, written(B, 30, hset(b=b"2"), state=first))
+    assert shown(after) == {b"a": b"1", b"b": b"2"}
+    assert restore(dumped, written(B, 30, hset(a=b"2"), state=first))[0] == "conflict"
+
+
+@pytest.mark.parametrize("actor", [A, B])
+@pytest.mark.parametrize(("old", "new"), [([sadd(b"a")], sadd(b"b")), ([INCR, INCR], INCR)])
+def test_a_key_that_began_anew_in_the_dumps_own_cluster_is_a_conflict(old, new, actor):
+    dumped, held = written(A, 10, *old), written(actor, 20, new)
+    assert restore(dumped, held, is_own=True, undelete=False)[0] == "conflict"
+    assert restore(dumped, written(actor, 20, new, state=dumped), is_own=True)[0] == "kept"
+
+
+@pytest.mark.parametrize("live_ms", [5, 20])
+def test_plain_objects_merge_only_as_siblings(live_ms):
+    def put(actor, at_ms, body):
+        return EMPTY.write(actor, encode_value(Value(body=body, modified_at_ms=at_ms)), {}, 0)
+
+    dumped, held = put(A, 10, b"old"), put(B, live_ms, b"new")
+    assert restore(dumped, held) == ("restored", held.merge(dumped))
+    assert restore(dumped, held, Conflicts.LATEST) == ("conflict", None)
+    assert restore(dumped, put(B, live_ms, b"old"), Conflicts.LATEST)[0] == "kept"
+    assert restore(written(A, 10, INCR), held)[0] == "conflict"
+
+
+@pytest.mark.parametrize("first", [sadd(b"x"), hset(a=b"x"), PushElements((b"x",)), INCR])
+def test_an_import_leaves_a_key_alone_that_was_written_after_its_read(first):
+    held = written(B, 10, first)
+    for value, is_list in (([b"a"], False), ([b"a"], True), ({b"a": b"1", b"b": b"2"}, False)):
+        operations = RedisWrite(value, left_ms=99, is_list=is_list).operations(20)
+        assert written(A, 20, *operations, state=held) is held
+        assert shown(written(A, 20, *operations)) == value
