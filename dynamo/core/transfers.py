@@ -66,6 +66,11 @@ class Limits(Struct, frozen=True):
     time_ms: int = 0
 
     @property
+    def has_chunks(self) -> bool:
+        """Whether the bucket takes large collections, whose members each have the size limit."""
+        return self.members_max > MEMBERS_MAX
+
+    @property
     def too_many(self) -> str:
         """Why a collection with more than `members_max` members is refused."""
         needs = " (more need level 4, and sloppy_quorum false)" * (self.members_max == MEMBERS_MAX)

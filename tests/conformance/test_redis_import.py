@@ -95,6 +95,19 @@ async def test_keys_that_cannot_move_are_named_before_anything_is_written(tmp_pa
         assert sorted(await at.new.ask("KEYS", "*")) == [b"beyond", b"fine"]
 
 
+async def test_only_a_single_member_is_too_large_to_move(tmp_path):
+    async with both(tmp_path, object_bytes_max=2**16) as at:
+        texts = [f"{number:2000}" for number in range(200)]
+        await at.old.pipeline(
+            ("HSET", "read whole", *texts[:40]),
+            ("RPUSH", "paged", *texts),
+            ("SADD", "wide", *texts, "v" * 2**17),
+        )
+        done = await at.imports("--skip-unsupported")
+        assert (done.exit_code, "1 key (wide)" in done.stdout) == (0, True)
+        assert await at.new.pipeline(("HLEN", "read whole"), ("LLEN", "paged")) == [20, 200]
+
+
 async def test_the_comparison_names_each_difference_and_replace_repairs_it(tmp_path):
     async with both(tmp_path) as at:
         await at.old.pipeline(("SET", "text", 1), ("SET", "ttl", 1, "EX", 600), ("SADD", "kind", 1))

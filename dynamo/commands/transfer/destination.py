@@ -15,7 +15,6 @@ from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.spooled import SpooledCollection
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.features import Feature
 from dynamo.core.lifetimes import TTL_S_MAX, lifetime_of
 from dynamo.core.transfers import Elements, is_sorted_set
@@ -109,7 +108,7 @@ class Destination:
                 raise BadRequest("a list needs level 4: run `dynamo cluster upgrade` first")
             sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes(held)
             is_too_large = limits and size_bytes > limits.object_bytes_max
-            has_chunks = limits and limits.members_max > MEMBERS_MAX
+            has_chunks = limits and limits.has_chunks
             if is_collection and is_too_large and has_chunks and sibling.large is None:
                 sibling = replace(sibling, large=SpooledCollection(held))
             if limits and sibling.large is not None:

@@ -168,7 +168,7 @@ class Migration:
         progress = ProgressLine(doing, total)
 
         def entries(database: int) -> Iterator[ImportEntry]:
-            for held in self._source.keys(database, self._limits):
+            for held in map(self._in_chunks, self._source.keys(database, self._limits)):
                 count = next(counted)
                 progress.update(min(count, total), count)
                 if isinstance(held, Unfit):
@@ -185,6 +185,15 @@ class Migration:
                     yield ImportEntry(0, held.key, [sibling])
 
         return ((database, entries(database)) for database in self._sizes)
+
+    def _in_chunks(self, held: SourceKey | Unfit) -> SourceKey | Unfit:
+        """Make a large collection of one that was read whole, but does not fit into one value."""
+        if isinstance(held, Unfit) or held.large or isinstance(held.value, bytes):
+            return held
+        fits = redis_values.stored_bytes(held.value) <= self._limits.object_bytes_max
+        if fits or not self._limits.has_chunks:
+            return held
+        return held._replace(large=SpooledCollection(held.value))
 
     def _why_unfit(self, database: int, held: SourceKey) -> str | None:
         if database not in self._targets:

@@ -46,6 +46,12 @@ class CommandRefused(SourceError):
         return self.code in ("ERR", None)
 
 
+def _code_of(error: redis.ResponseError) -> str | None:
+    """The first word of an error reply. redis-py 8.0 reports only the codes that it knows."""
+    word = str(error).partition(" ")[0]
+    return error.status_code or (word if word.isupper() else None)
+
+
 class SourceServer:
     """A connection that opens on first use, and reconnects if it is lost."""
 
@@ -132,10 +138,10 @@ class SourceServer:
                 replies.append(connection.read_response())
             except redis.ResponseError as error:
                 replies.append(None)
-                if refusal is None and error.status_code != "WRONGTYPE":
+                if refusal is None and _code_of(error) != "WRONGTYPE":
                     cause = f"it refuses {command[0]}: {self._reply_of(error)}"
                     refusal = CommandRefused(str(self.error(cause)))
-                    refusal.code = error.status_code
+                    refusal.code = _code_of(error)
                     if refusal.code == "CLUSTERDOWN":
                         refusal.add_note(_READS_WHEN_DOWN)
         if refusal is not None:
@@ -165,7 +171,7 @@ class SourceServer:
         if isinstance(error, redis.RedisError) and error.status_code:  # such as LOADING
             return self.error(self._reply_of(error))
         remedy = ""
-        if isinstance(error.__cause__, ssl.SSLCertVerificationError):
+        if isinstance(error.__cause__ or error.__context__, ssl.SSLCertVerificationError):
             remedy = "Name its authority with ?ssl_ca_certs=FILE, and use the certificate's host"
         elif isinstance(error, redis.TimeoutError) and self._url.is_tls:
             remedy = "If it has no TLS, begin the URL with redis://"

@@ -1,7 +1,7 @@
 """Reads the keys of a source's shards, a few at a time. It only reads, and takes no snapshot.
 
-Sizes are asked for before values, so a key that is too large to move is never loaded. One with
-many members is scanned into a temporary file.
+Sizes are asked for before values, so a key that is too large to move is never loaded. A collection
+of many members or bytes is scanned into a temporary file.
 """
 
 import itertools
@@ -76,6 +76,12 @@ class Unfit(NamedTuple):
     why: str
 
 
+class _Paged(NamedTuple):
+    """A large collection is read in pages of so many members."""
+
+    members: int
+
+
 class Source:
     """Reads the keys of all shards of the source Redis. Its methods raise `SourceError`."""
 
@@ -109,8 +115,8 @@ class Source:
                     if isinstance(size, str):
                         yield Unfit(key, size)
                         continue
-                    if size is None:
-                        yield from self._read_large(shard.server, database, key, kind)
+                    if isinstance(size, _Paged):
+                        yield from self._read_large(shard.server, database, key, kind, size.members)
                         continue
                     some.append((key, kind))
                     if (some_bytes := some_bytes + size) >= _READ_BYTES:
@@ -173,11 +179,11 @@ class Source:
             yield held._replace(has_expiring_fields=True) if held.key in expiring else held
 
     def _read_large(
-        self, server: SourceServer, database: int, key: bytes, kind: bytes
+        self, server: SourceServer, database: int, key: bytes, kind: bytes, members: int
     ) -> Iterator[SourceKey]:
         """Scan a large collection into a temporary file. Yields nothing if it was deleted."""
         held, expires = None, False
-        for reply in filter(None, _pages(server, database, key, kind)):
+        for reply in filter(None, _pages(server, database, key, kind, members)):
             try:
                 page = SourceKey(key, _value_of(kind, reply), None)
             except ValueError:
@@ -222,22 +228,24 @@ def _keys_of_shard(shard: Shard, keys: Sequence[bytes]) -> Sequence[bytes]:
     return [key for key in keys if key_slot(key) in shard.slots]
 
 
-def _pages(server: SourceServer, database: int, key: bytes, kind: bytes) -> Iterator[list[bytes]]:
+def _pages(
+    server: SourceServer, database: int, key: bytes, kind: bytes, members: int
+) -> Iterator[list[bytes]]:
     """The members of a large collection."""
     if kind != b"list":
-        return _scan(server, database, (_SCANS[kind], key))
-    spans = ((at, at + _SCAN_KEYS - 1) for at in range(0, CHUNKED_MEMBERS_MAX + 1, _SCAN_KEYS))
+        return _scan(server, database, (_SCANS[kind], key), members)
+    spans = ((at, at + members - 1) for at in range(0, CHUNKED_MEMBERS_MAX + 1, members))
     pages = (server.ask(("LRANGE", key, *span), list[bytes], database) for span in spans)
     return itertools.takewhile(bool, pages)
 
 
 def _scan(
-    server: SourceServer, database: int, command: Command = ("SCAN",)
+    server: SourceServer, database: int, command: Command = ("SCAN",), page_size: int = _SCAN_KEYS
 ) -> Iterator[list[bytes]]:
     """The pages of SCAN. It notices a cycle of cursors by Brent's method, in constant memory."""
     cursor, remembered, empty = b"0", b"0", 0
     for count in itertools.count(1):
-        cursor, keys = server.ask((*command, cursor, "COUNT", _SCAN_KEYS), _PAGE, database)
+        cursor, keys = server.ask((*command, cursor, "COUNT", page_size), _PAGE, database)
         yield keys
         if cursor == b"0":
             return
@@ -250,10 +258,10 @@ def _scan(
 
 def _measured(
     server: SourceServer, database: int, keys: Sequence[bytes], limits: Limits
-) -> Iterator[tuple[bytes, bytes, int | str | None]]:
+) -> Iterator[tuple[bytes, bytes, int | str | _Paged]]:
     """Each key with its type and approximate size in bytes.
 
-    The size is replaced by a reason if the key cannot be imported, or by None if it needs paging.
+    The size is replaced by a reason if the key cannot be imported, or by the size of its pages.
     """
     bytes_max = limits.object_bytes_max
     types = server.ask_all([("TYPE", key) for key in keys], bytes, database)
@@ -272,10 +280,13 @@ def _measured(
         if kind == b"string":
             yield key, kind, TOO_LARGE if length > bytes_max else length
         elif length > MEMBERS_MAX:
-            yield key, kind, limits.too_many if length > limits.members_max else None
+            yield key, kind, limits.too_many if length > limits.members_max else _Paged(_SCAN_KEYS)
+        elif size_bytes > 2 * bytes_max + (length + 1) * _MEMBER_BYTES:
+            member_bytes = size_bytes // max(length, 1)
+            may_fit = limits.has_chunks and member_bytes <= 2 * (bytes_max + _MEMBER_BYTES)
+            yield key, kind, _Paged(max(_READ_BYTES // member_bytes, 1)) if may_fit else TOO_LARGE
         elif kind in _TYPES:
-            is_large = size_bytes > 2 * bytes_max + (length + 1) * _MEMBER_BYTES
-            yield key, kind, TOO_LARGE if is_large else size_bytes
+            yield key, kind, size_bytes
         elif kind != b"none":
             yield key, kind, f"type {kind.decode(errors='replace'):.40}"
 
