@@ -460,6 +460,28 @@ def test_a_region_that_joins_takes_the_generation_of_the_share(of_first, of_join
 
 
 @pytest.mark.slow
+def test_a_flush_that_is_over_needs_no_node_when_a_region_catches_up():
+    async def story(globe):
+        await globe.link("eu", "us")
+        eu, us = globe.worlds["eu"], globe.worlds["us"]
+        loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
+        await us.call("us1", lambda node: node.bucket_properties.change(DATABASES[0], loose))
+        await shared(globe)
+        await flush(eu, "eu1", DATABASES[0])
+        globe.cut("eu", "us")
+        us.crash(us.names[-1])
+        await redis(eu, "eu1", "SET k v")
+        for name in eu.names:  # their queues are lost
+            eu.crash(name)
+        await eu.start_all()
+        globe.heal("eu", "us")
+        await globe.wait("eu", "us")
+        assert await redis(us, "us1", "GET k") == ["v"]
+
+    on_globe(story)
+
+
+@pytest.mark.slow
 def test_a_region_that_joins_again_is_told_the_generation_again():
     async def story(globe):
         await globe.link("eu", "us")

@@ -31,7 +31,7 @@ class GenerationHeld(Reply):
 
 @request(237, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
 class RegionGeneration(Request[GenerationHeld]):
-    """Has a flush quorum of another region store a generation.
+    """Has another region store a generation (`Flusher.answer`).
 
     Attributes:
         origin: the id of the shared bucket.

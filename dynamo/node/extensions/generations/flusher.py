@@ -6,6 +6,7 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
 
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.features import Feature
@@ -25,6 +26,8 @@ from dynamo.node.part import IncomingCall, Part
 from dynamo.rpc.messages.generations import GenerationHeld, RegionGeneration
 
 log = logging.getLogger(__name__)
+
+DELIVERED_AT_ONCE: Final = 64
 
 AskRegion = Callable[[RegionId, RegionGeneration, float], Awaitable[GenerationHeld]]
 
@@ -101,10 +104,7 @@ class Flusher(Part):
             if (shared := region_config.share_of(generation.bucket))
             for region in region_config.others(shared)
         ]
-        here = self._quorum.store(generations)
-        for error in await asyncio.gather(here, *abroad, return_exceptions=True):
-            if error is not None:
-                raise error
+        await _all([self._quorum.store(generations), *abroad])
 
     # -- other regions ---------------------------------------------------------------------------
 
@@ -136,19 +136,33 @@ class Flusher(Part):
         Raises:
             NotReady: the region has not confirmed them.
         """
-        for bucket in [*self._generations.known]:
+        due = []
+        for bucket in self._generations.known:
             shared, known = (
                 self._view.regions.region_config.share_of(bucket),
                 self._generations.of(bucket),
             )
             confirmed = 0 if is_pass else self._confirmed_numbers.get((origin, region, bucket), 0)
             if known.number > confirmed and shared and shared.origin == origin:
-                await self._store_in_region(region, shared, known)
+                due.append((shared, known))
+        for at in range(0, len(due), DELIVERED_AT_ONCE):
+            some = due[at : at + DELIVERED_AT_ONCE]
+            await _all([self._store_in_region(region, *one) for one in some])
 
     async def answer(self, request: RegionGeneration, asked: IncomingCall) -> GenerationHeld:
-        """Store the generation of a bucket that another region sends, and reply with the newest."""
+        """Store the generation of a bucket that another region sends, and reply with the newest.
+
+        That needs a flush quorum only for a flush, or before this region first serves the bucket.
+        Otherwise the flush has had its quorum here, or it has failed and promises nothing.
+        """
         self._check_asker(request, asked)
-        await self._quorum.store([_numbered(self._generations.of(request.key), request.number)])
+        generation = _numbered(self._generations.of(request.key), request.number)
+        if request.among or request.key.startswith(self._view.regions.region_config.closed):
+            await self._quorum.store([generation])
+        else:
+            self._view.learn(generation.to_fact())
+            if not self._generations.is_stored(request.key):
+                raise NotReady(f"{self._view.me} is still storing it")
         self._check_asker(request, asked)
         return GenerationHeld(self._generations.of(request.key).number)
 
@@ -163,6 +177,12 @@ class Flusher(Part):
             *request.among
         }:
             raise NotReady(f"{region_config.name} shares it with further regions")
+
+
+async def _all(steps: Sequence[Awaitable[None]]) -> None:
+    for error in await asyncio.gather(*steps, return_exceptions=True):
+        if error is not None:
+            raise error
 
 
 def _numbered(generation: Generation, number: int) -> Generation:
