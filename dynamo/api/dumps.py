@@ -133,7 +133,7 @@ class Dumps:
                 if pace.is_due:
                     await pace.pause()
             for key in given.keys if self._view.regions.fenced else ():
-                self._view.regions.check_takes_writes(key)
+                self._view.regions.check_serves(key)
             generations = self._view.generations
             keys = [*map(generations.tagged, given.keys)]
             for key in keys if self._view.regions.region_config.prefixes else ():

@@ -125,7 +125,7 @@ class RegionFacts:
             here.
         levels: the level at which each region has last answered this process.
         clock_ahead_ms: per region, a lower bound on how far its clock is ahead; negative if behind.
-        fenced: the prefixes that take no writes, with the reasons (`fences.py`).
+        fenced: the prefixes that serve no client, with the reasons (`fences.py`).
     """
 
     def __init__(self) -> None:
@@ -169,22 +169,15 @@ class RegionFacts:
         (self._answering_regions.add if answers else self._answering_regions.discard)(region)
         self.fenced = self.fences.reasons(self.region_config, self._answering_regions)
 
-    def check_takes_writes(self, key: bytes) -> None:
-        """Check that no write fence (`fences.py`) blocks writes to a key.
-
-        Raises:
-            NotReady: the key is fenced.
-        """
-        for prefix, reason in self.fenced.items():
-            if key.startswith(prefix):
-                raise NotReady(reason)
-
     def check_serves(self, key: bytes) -> None:
         """Check that clients may use a key or bucket.
 
         Raises:
-            NotReady: this region is still receiving its first copy of the shared bucket.
+            NotReady: it is fenced (`fences.py`), or this region is still receiving its first copy.
         """
+        for prefix, reason in self.fenced.items():
+            if key.startswith(prefix):
+                raise NotReady(reason)
         if key.startswith(self.region_config.closed):
             raise NotReady(
                 f"{self.region_config.name} is still being filled with"

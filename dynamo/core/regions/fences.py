@@ -1,11 +1,12 @@
-"""Write fences: a cluster refuses writes that it knows would never reach the other regions.
+"""Fences: a cluster that knows it has lost its link for good does not serve its shared buckets.
 
 restored   A backup or clone is no region (`node/membership/copies.py`). Each bucket that its
            original shared is fenced, until an operator unshares it.
 refused    Another region has removed this one, or has found it on old disks. A share with that
            region is fenced while none of its regions answers, until that region is removed here.
 
-Reads go on, so that the data can be exported. Release 0.3.0 stores these facts and ignores them.
+Its writes would never cross, and its reads may show what the others have deleted. A dump still
+works. Release 0.4.0 refuses only writes, and 0.3.0 stores these facts and ignores them.
 """
 
 from collections.abc import Set
@@ -19,14 +20,15 @@ from dynamo.core.regions.region_config import RegionConfig, RegionId, decode_as
 FENCE: Final = REGIONS + b"fence/"
 _RESTORED: Final = FENCE + b"restored/"
 _REFUSED: Final = FENCE + b"refused/"
+_FENCED: Final = "serves no reads here, and takes no writes, since they would never cross"
 
 
-class WriteFence(msgspec.Struct, frozen=True):
-    """A block on writes that could never be replicated to the other regions.
+class Fence(msgspec.Struct, frozen=True):
+    """A block on a bucket that is no longer replicated with the other regions.
 
     Attributes:
         version: rises with every change.
-        reason: why writes are refused; "" once the fence is lifted.
+        reason: why clients are refused; "" once the fence is lifted.
     """
 
     version: int = 0
@@ -34,10 +36,10 @@ class WriteFence(msgspec.Struct, frozen=True):
 
 
 class Fences:
-    """The write fences that a node knows: which shared buckets refuse writes, and why."""
+    """The fences that a node knows: which shared buckets refuse clients, and why."""
 
     def __init__(self) -> None:
-        self._fences: dict[bytes, WriteFence] = {}
+        self._fences: dict[bytes, Fence] = {}
 
     def apply(self, fact: Fact) -> None:
         """Apply a fact whose name begins with `FENCE`.
@@ -45,11 +47,11 @@ class Fences:
         Raises:
             CodecError: it is malformed.
         """
-        self._fences[fact.name] = decode_as(fact.body, WriteFence)
+        self._fences[fact.name] = decode_as(fact.body, Fence)
 
     @property
     def restored(self) -> dict[bytes, str]:
-        """The key prefixes that refuse writes since the cluster's restore, with the reasons."""
+        """The key prefixes that refuse clients since the cluster's restore, with the reasons."""
         return {
             name.removeprefix(_RESTORED): fence.reason
             for name, fence in sorted(self._fences.items())
@@ -58,10 +60,10 @@ class Fences:
 
     def refusal_by(self, region: RegionId) -> str:
         """Why a region refuses this one for good; "" if it does not."""
-        return self._fences.get(_REFUSED + region.encode(), WriteFence()).reason
+        return self._fences.get(_REFUSED + region.encode(), Fence()).reason
 
     def reasons(self, region_config: RegionConfig, answering: Set[RegionId]) -> dict[bytes, str]:
-        """The key prefixes that refuse writes, each with its error message."""
+        """The key prefixes that refuse clients, each with its error message."""
         found = self.restored
         for share in region_config.shares.values():
             others = region_config.others(share)
@@ -69,20 +71,19 @@ class Fences:
             if refusing and answering.isdisjoint(others):
                 name = region_config.name_of(refusing)
                 found[share.prefix] = (
-                    f"{share} takes no writes in {region_config.name}, since they would never"
-                    " cross:"
+                    f"{share} {_FENCED}:"
                     f" {self.refusal_by(refusing)}. Send its clients to {name}, or go on alone with"
                     f" `dynamo region remove {name}` in {region_config.name}"
                 )
         return found
 
     def after_restore(self, original: RegionConfig) -> list[Fact]:
-        """The facts that block writes, in a backup or clone, to the buckets its original shared."""
+        """The facts that fence, in a backup or clone, the buckets its original shared."""
         facts = []
         for share in original.shares.values():
             if others := ", ".join(map(original.name_of, original.others(share))):
                 reason = (
-                    f"{share} takes no writes, since they would never cross: this cluster is a"
+                    f"{share} {_FENCED}: this cluster is a"
                     f" backup or clone of {original.name}, which shared it with {others}. Send its"
                     " clients there, or go on alone with `dynamo region unshare` here"
                 )
@@ -90,7 +91,7 @@ class Fences:
         return facts
 
     def release_fact(self, prefix: bytes) -> Fact:
-        """The fact that allows writes to `prefix` again after a restore has blocked them."""
+        """The fact that lifts the fence that a restore has put on `prefix`."""
         return self._change_fact(_RESTORED + prefix, "")
 
     def refused(self, region: RegionId, reason: str) -> Fact:
@@ -98,5 +99,5 @@ class Fences:
         return self._change_fact(_REFUSED + region.encode(), reason)
 
     def _change_fact(self, name: bytes, reason: str) -> Fact:
-        fence = WriteFence(self._fences.get(name, WriteFence()).version + 1, reason)
+        fence = Fence(self._fences.get(name, Fence()).version + 1, reason)
         return Fact(name, fence.version.to_bytes(8), msgspec.msgpack.encode(fence))

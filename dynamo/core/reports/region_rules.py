@@ -24,8 +24,8 @@ def region_findings(seen: Evidence) -> Iterator[Finding]:
     """Report unreachable or lagging regions, and shared buckets that have a problem."""
     if fenced := sorted({one for vitals in seen.vitals.values() for one in vitals.regions.fenced}):
         said, _, to_do = fenced[0].rpartition(". ")
-        wait = "No. Writes to it fail until you decide."
-        yield Finding(Tone.BAD, "Shared data is read-only", f"{said}.", wait, f"{to_do}.")
+        wait = "No. Reads and writes of it fail until you decide."
+        yield Finding(Tone.BAD, "Shared data is not served", f"{said}.", wait, f"{to_do}.")
     reports = [vitals.regions for vitals in seen.vitals.values() if vitals.regions.name]
     if not reports:
         return

@@ -114,7 +114,7 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
         shares: what this region shares.
         channels: the channels that it shares; only in the report of all nodes.
         silent: its nodes that have not answered.
-        fenced: for each bucket that takes no writes, why, and what to do.
+        fenced: for each bucket that serves no client, why, and what to do.
         warning: after a change, a warning if the change may be irreversible; otherwise "".
     """
 

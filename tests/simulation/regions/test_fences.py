@@ -1,4 +1,4 @@
-"""A region that was restored or is refused takes no writes that would never cross."""
+"""A region that was restored or is refused does not serve its shared buckets."""
 
 import asyncio
 
@@ -35,6 +35,8 @@ async def fenced(globe, name, why):
     for machine in world.names:
         with pytest.raises(NotReady, match=why):
             await globe.put(machine, KEY, "would never cross")
+        with pytest.raises(NotReady, match=why):
+            await globe.shown(machine, KEY)
     assert why in (await globe.status(name)).fenced[0]
     verdict = (await world.call(world.names[0], lambda node: node.reports.health())).verdict
     assert verdict.tone == "bad"
@@ -56,7 +58,6 @@ def test_a_backup_of_a_region_grants_no_lock_and_finds_its_way_back():
             await globe.update("us1", redis("lock"), SetText(b"me", only_if="missing"))
         with pytest.raises(NotReady, match="takes no writes"):
             await globe.delete("us2", KEY)
-        assert await globe.shown("us2", KEY) == {"before"}
         await asyncio.sleep(3)
         assert "a backup or clone" in (await globe.status("eu")).regions[0].problem
 
@@ -66,6 +67,7 @@ def test_a_backup_of_a_region_grants_no_lock_and_finds_its_way_back():
         with pytest.raises(BadRequest, match="unshare it by that name first"):
             await globe.share("eu", "us", at=["us"])
         await globe.operate("us", lambda it: it.share(Sharing(bucket_type=CARTS)))
+        assert await globe.shown("us2", KEY) == {"before"}
         await globe.delete("us2", KEY)
         await globe.collected(KEY, "us", within_s=120)
         await globe.share("eu", "us")

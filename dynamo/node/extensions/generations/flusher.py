@@ -81,7 +81,6 @@ class Flusher(Part):
         view.require(Feature.FLUSH)
         for bucket in buckets:
             view.regions.check_serves(encoded := encode_bucket(bucket))
-            view.regions.check_takes_writes(encoded)
             if len(known) >= FLUSHED_BUCKETS_MAX and not (encoded in known or bucket in DATABASES):
                 raise BadRequest(
                     f"{len(known)} different buckets were flushed, which is the most in the life"

@@ -11,7 +11,6 @@ from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.operations import (
     Delete,
     Result,
-    Script,
     Update,
     is_claim,
     touch_from_now,
@@ -99,13 +98,11 @@ class DataTypeCoordinator(Coordinator):
         self._updates = updates
         self._observers = observers
 
-    def _encode_served(self, key: Key, *, writes: bool = False) -> bytes:
-        """Encode a key. Raises `NotReady` while its bucket is being copied to this region."""
+    def _encode_served(self, key: Key) -> bytes:
+        """Encode a key. Raises `NotReady` while this region does not serve its bucket."""
         encoded = self._view.generations.encode(key)
-        if self._regions.region_config.closed:
+        if self._regions.region_config.closed or self._regions.fenced:
             self._regions.check_serves(encoded)
-        if writes and self._regions.fenced:
-            self._regions.check_takes_writes(encoded)
         return encoded
 
     def update(
@@ -129,10 +126,6 @@ class DataTypeCoordinator(Coordinator):
         """
         self._view.require(Feature.DATA_TYPES)
         encoded, until_s = self._encode_key(key), self._clock_s() + timeout_s
-        if self._regions.fenced and not all(
-            type(one) is Script and one.is_read_only for one in update.operations
-        ):
-            self._regions.check_takes_writes(encoded)
         level = self._view.level
         if self._regions.region_config.prefixes and any(
             is_claim(one, level) for one in update.operations

@@ -176,7 +176,7 @@ class RegionReporter(Part):
             ),
             Gauge(
                 "region_shares_fenced",
-                "shared buckets that take no writes, since this region was restored or is refused",
+                "shared buckets that are not served, since this region was restored or is refused",
                 lambda: len(self._view.regions.fenced),
             ),
             Gauge(
