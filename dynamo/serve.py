@@ -267,14 +267,14 @@ async def _serving(
         api.start()
         put_away.callback(api.stop)
         http = HttpServer(api, clients)
-        put_away.push_async_callback(node.drain)
-        put_away.push_async_callback(http.stop)
-        # Listen before joining, so that clients get a "joining" error instead of a closed port.
-        await http.start()
+        node.servers.append(http)
         if config.redis_port:
-            resp = RespServer(api, http.connections, clients.backlog)
-            put_away.push_async_callback(resp.stop)
-            await resp.start()
+            node.servers.append(RespServer(api, http.connections, clients.backlog))
+        put_away.callback(http.dispatcher.stop)
+        put_away.push_async_callback(node.drain)
+        # Listen before joining, so that clients get a "joining" error instead of a closed port.
+        for server in node.servers:
+            await server.start()
         await _joined(node)
         _warn_of_size(node)
         reserve.keep(directory.engine_path, settings.cluster.partitions)

@@ -94,7 +94,7 @@ class Admin:
 
         While it is not, clients should prefer other nodes, and a rolling restart must wait.
         """
-        if not self._node.serving:
+        if self._node.is_withdrawn or not self._node.serving:
             return "the node is starting or stopping"
         if self._node.stores.refill.nodes_left:
             return "the node lost its disk, and is still being refilled from the other replicas"

@@ -58,7 +58,7 @@ class Databases:
         """
         node = self._node
         if not node.serving:
-            raise NotReady("this node has not joined its cluster yet")
+            raise NotReady("this node is starting or stopping")
         node.view.require(Feature.REDIS)
         if not node.properties.is_built_in(REDIS_TYPE):
             own = node.properties.of((REDIS_TYPE, b""))

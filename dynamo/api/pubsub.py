@@ -111,6 +111,13 @@ class PubSub:
             self._broker.subscribe(recipient.receive, new)
             self._subscriptions.setdefault(recipient, held).update(new)
 
+    def renew_login(self, recipient: Recipient, credentials: LoginCredentials) -> None:
+        """Replace the credentials of the subscriptions that the same user has made."""
+        held = self._subscriptions.get(recipient, {})
+        for topic, login in held.items():
+            if login and login.user == credentials.user:
+                held[topic] = credentials
+
     def unsubscribe(self, recipient: Recipient, topics: Iterable[Topic]) -> bool:
         """Unsubscribe from these topics. Returns whether the recipient had subscribed to any."""
         held = self._subscriptions.get(recipient, {})

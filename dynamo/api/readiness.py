@@ -39,13 +39,14 @@ class Readiness:
     """Tells why a front end of this node should get no clients now.
 
     Attributes:
-        redis_closed: why the Redis port takes no connections, or "".
+        on_withdrawal: called when a node has left `redis_nodes` because it is about to stop.
     """
 
     def __init__(self, node: Node, databases: Databases, unready: Callable[[], str]) -> None:
         """`unready` returns why the node itself is not ready, regardless of its peers, or ""."""
         self._view = node.view
-        self.redis_closed = "" if node.config.redis_port else "the node has no redis_port"
+        self.on_withdrawal = node.redis_addresses.on_withdrawal
+        self._has_redis_port = bool(node.config.redis_port)
         self._redis_addresses = node.redis_addresses
         self._redis_addresses.is_ready = self._takes_redis_clients
         self._databases = databases
@@ -66,8 +67,8 @@ class Readiness:
             return reason
         try:
             if front_end is FrontEnd.REDIS:
-                if self.redis_closed:
-                    return self.redis_closed
+                if not self._has_redis_port:
+                    return "the node has no redis_port"
                 self._databases.require_usable()
             return (
                 self._lack_of_quorum(Bucket(_BUCKET_TYPES[front_end], b"")) if with_quorums else ""

@@ -8,6 +8,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable
+from typing import Protocol
 
 from dynamo.config import ClusterConfig, NodeConfig, with_safe_timeout
 from dynamo.core.backups import Backup
@@ -38,12 +39,33 @@ CHECK_S = 0.5
 
 JOIN_RETRY_S = 0.1
 
+DIALLED_BACK_S_MAX = 2.0
+"""How long a starting node waits for peers. One of 0.4.0 may pause a second before it dials."""
+
+ARRIVAL_S = 0.25
+"""The time in which a client connects, after a Sentinel has named this node to it."""
+
 DRAIN_S_MAX = 2.0
-DRAIN_CHECK_S = 0.01
+POLL_S = 0.01
+
+
+class ClientServer(Protocol):
+    """The server of a front end. It can start again after a stop."""
+
+    async def start(self) -> None:
+        """Listen."""
+
+    async def stop(self) -> None:
+        """Stop listening, and close each connection between two requests."""
 
 
 class Node(Assembly):
-    """A node of the cluster, without the protocols of its clients."""
+    """A node of the cluster, without the protocols of its clients.
+
+    Attributes:
+        servers: those of its front ends, which `drain` stops, the last one first.
+        is_withdrawn: it is about to stop, so no client should be sent to it.
+    """
 
     def __init__(
         self,
@@ -108,6 +130,8 @@ class Node(Assembly):
             backup=backup,
             planner=planner or Planner(),
         )
+        self.servers: list[ClientServer] = []
+        self.is_withdrawn = False
         self._joined = asyncio.Event()
         self._join_failure: Exception | None = None
         self._serves = False
@@ -161,7 +185,9 @@ class Node(Assembly):
             await self._restore.compare()
             await self._store_membership()
             await self.time.compare()
-            self._serves = True
+            # Until then, peers would send it no messages, and take its terms without asking.
+            await self._until(self.links.is_dialled_back, DIALLED_BACK_S_MAX)
+            self._serves = not self.is_withdrawn
             log.info("joined", extra={"members": len(self.view.ring.nodes)})
         except Exception as error:
             self._join_failure = error
@@ -203,7 +229,7 @@ class Node(Assembly):
     @property
     def serving(self) -> bool:
         """Whether this node accepts requests: it has joined, and is still able to serve."""
-        return self._serves and not self._decommissioner.is_closed and self._unfit() is None
+        return self._serves and self._unfit() is None
 
     def _unfit(self) -> str | None:
         """Why this node can no longer serve; None if it can."""
@@ -221,27 +247,49 @@ class Node(Assembly):
         return None
 
     async def until_unfit(self) -> None:
-        """Wait until this node has left its cluster.
+        """Wait until this node has left its cluster, and drain it just before.
 
         It should be stopped then, because other nodes send it requests as long as it runs.
 
         Raises:
             StartupError: it cannot serve any more, because it was removed or its disk failed.
         """
-        while not (self._own.removed and self._decommissioner.is_closed):
+        leaving = self._decommissioner
+        while not (self._own.removed and leaving.is_closed):
             if (reason := self._unfit()) is not None:
                 raise StartupError(f"{self.view.me} stops: {reason}")
+            if leaving.should_close and not leaving.is_closed:
+                await self.drain()
+                leaving.is_closed = True
+            elif leaving.is_closed and not leaving.should_close:  # the cluster needs it after all
+                leaving.is_closed, self._serves = False, True
+                for server in self.servers:
+                    await server.start()
+                self.is_withdrawn = False
             await asyncio.sleep(CHECK_S)
 
     async def drain(self) -> None:
-        """Stop accepting requests, and wait for the writes that peers have forwarded.
+        """Send the clients away, and only then stop serving. Every planned stop begins so."""
+        # 1. Leave `/ready` and the answers of all Sentinels.
+        self.is_withdrawn = True
+        if self.serving:
+            await self.redis_addresses.withdraw()
+            # 2. Wait for the clients that are on their way, unless the whole cluster stops.
+            await self._until(lambda: not self.redis_addresses.ready(), ARRIVAL_S)
+        # 3. Close the ports, and each connection between two requests.
+        for server in reversed(self.servers):
+            await server.stop()
+        # 4. Finish what is coordinated here. Peers forward further writes to the next primary.
+        self._serves, stats = False, self.ctx.stats
+        await self._until(
+            lambda: not (self.forwarded.at_work or stats.puts_at_work or stats.gets_at_work),
+            DRAIN_S_MAX,
+        )
 
-        `stop` alone would leave their outcome unknown.
-        """
-        self._serves = False
-        until_s = self.ctx.clock_s() + DRAIN_S_MAX
-        while self.forwarded.at_work and self.ctx.clock_s() < until_s:  # noqa: ASYNC110
-            await asyncio.sleep(DRAIN_CHECK_S)
+    async def _until(self, condition: Callable[[], bool], timeout_s: float) -> None:
+        until_s = self.ctx.clock_s() + timeout_s
+        while not condition() and self.ctx.clock_s() < until_s:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
 
     async def stop(self) -> None:
         """End all jobs and connections, then wait for pending commits."""

@@ -38,6 +38,9 @@ LINGER_S: Final = 2.0
 Closing with unread input could lose the reply.
 """
 
+FINISH_S = 1.0
+"""How long a stopping node lets a client finish a pipeline, a transaction or its handshake."""
+
 _PIECE_BYTES: Final = 64 * 1024  # TLS keeps a buffer as large as its largest write
 
 _TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
@@ -52,6 +55,7 @@ class ConnectionRegistry(Protocol):
     """
 
     tasks: set[asyncio.Task[None]]
+    is_draining: bool
     is_stopped: bool
 
     @property
@@ -117,7 +121,7 @@ class RedisConnection(asyncio.Protocol):
         if (session := self._session) is not None:
             session.feed(data)
             self._apply_backpressure(session)
-            if self._is_idle and not (self._counted_bytes or self._clients.is_stopped):
+            if self._is_idle and not (self._counted_bytes or self._clients.is_draining):
                 self._is_idle, self._has_key_request = False, session.begin(self._on_done)
                 if self._has_key_request and not session.has_input:
                     return
@@ -163,9 +167,11 @@ class RedisConnection(asyncio.Protocol):
         self._wake()
 
     def advance(self) -> None:
-        """On shutdown, refuse the commands that have not begun, and close."""
+        """On shutdown, close between two commands."""
         if self._session is None:
             self._transport.close()
+        self.client.is_node_stopping = True
+        self._loop.call_later(FINISH_S, self.close_gracefully)
         self._wake()
 
     def close_gracefully(self) -> None:
@@ -195,13 +201,12 @@ class RedisConnection(asyncio.Protocol):
         self._totals.clients[client.number] = client, partial(self._backlog, session)
         try:
             while not (self._is_broken or self._transport.is_closing()):
-                session.is_stopping = self._clients.is_stopped
                 if not session.is_begun and (client.is_closing or self._is_over_limit):
                     break
                 if session.is_begun or session.has_input:
                     await self._answer_batch(session)
                     client.memory.release()
-                elif self._has_ended or session.is_stopping:
+                elif self._has_ended or (self._clients.is_draining and self._may_close(session)):
                     break
                 else:
                     await self._wait(session)
@@ -222,7 +227,15 @@ class RedisConnection(asyncio.Protocol):
             client.outlet = client.mailbox = None
             self._count(0)
             self._session = None
-            self._close()
+            self._close(lingers=session.has_input or not self._clients.is_stopped)
+
+    def _may_close(self, session: RedisSession) -> bool:
+        """Whether a stopping node closes now.
+
+        Right after a reply, a command is least likely to be on its way, except in a handshake.
+        """
+        is_new = self._api.stopwatch_s() < self.client.socket.connected_s + FINISH_S
+        return session.is_between_commands and (self._clients.is_stopped or not is_new)
 
     async def _answer_batch(self, session: RedisSession) -> None:
         """Run one batch, and wait until the client takes its replies."""
@@ -333,11 +346,11 @@ class RedisConnection(asyncio.Protocol):
         if delay_s is not None:
             self._timer = self._loop.call_later(delay_s, self._transport.abort)
 
-    def _close(self) -> None:
+    def _close(self, *, lingers: bool) -> None:
         transport = self._transport
         if transport.is_closing():
             return
-        if self._has_ended or self._clients.is_stopped or not transport.can_write_eof():
+        if self._has_ended or not (lingers and transport.can_write_eof()):
             self._set_timer(STALL_S_MAX)
             transport.close()
         else:

@@ -1,8 +1,9 @@
 """Moves the clients of a Redis port to other nodes, as the cluster changes.
 
-Clients differ in what makes them move. Jedis, go-redis and node-redis listen for `+switch-master`.
-redis-py, ioredis and Lettuce ask again only after a lost connection, never after an error. So a
-node tells its subscribers of every change, and closes its connections when it is cut off.
+Clients differ in what makes them move. Jedis and go-redis listen for `+switch-master`, and
+node-redis for `+sdown` and `-sdown`. redis-py, ioredis and Lettuce ask again only after a lost
+connection, never after an error. So a node tells its subscribers of every change, and closes its
+connections when it is cut off.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_S = 0.5
 
 REPEAT_LOOKS: Final = 6
-"""`+switch-master` is repeated after this many checks.
+"""The events are repeated after this many checks.
 
 Jedis follows the latest message of any Sentinel, and a node that is being cut off may announce
 itself as master just before it notices the partition.
@@ -39,6 +40,7 @@ class SentinelFailover:
         self._checks_since_change = 0
         self._lacking_quorum: set[Bucket] = set()  # databases without a quorum at the last check
         self._disconnected_databases: set[Bucket] = set()
+        api.readiness.on_withdrawal.append(self._announce_master)
 
     def start(self) -> None:
         """Check now, and then every `CHECK_INTERVAL_S`."""
@@ -61,7 +63,7 @@ class SentinelFailover:
             if not (client := connection.client).subscriptions:
                 continue
             if nodes:
-                sentinel.send_switch_master(client, self._nodes_before or nodes, nodes)
+                sentinel.send_events(client, self._nodes_before or nodes, nodes)
             elif not subscriptions.needs_no_quorum(client):
                 connection.close_gracefully()
 

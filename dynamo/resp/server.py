@@ -27,7 +27,6 @@ class RespServer:
             backlog: the most connections that wait to be accepted.
         """
         self.totals = totals = ConnectionTotals(started_s=asyncio.get_running_loop().time())
-        self._readiness = api.readiness
         self._failover = SentinelFailover(
             api, lambda: [one for one in clients.open if isinstance(one, RedisConnection)]
         )
@@ -70,6 +69,5 @@ class RespServer:
 
     async def stop(self) -> None:
         """Take no more connections."""
-        self._readiness.redis_closed = "the node is stopping"
         self._failover.stop()
         await self._listener.close()

@@ -18,7 +18,7 @@ from dynamo.core.commands.command import CommandPlan, Words, ready
 from dynamo.core.commands.replies import OK, Failure, Reply, StatusReply, short, unsupported
 from dynamo.core.datatypes.operations import Outcome
 from dynamo.core.users.permissions import ANY, OF_CLUSTER, Permission, Scope
-from dynamo.errors import DynamoError, NotReady, Overloaded, TooManyRequests
+from dynamo.errors import DynamoError, Overloaded, TooManyRequests
 from dynamo.resp import output, plans
 from dynamo.resp.activity import Call
 from dynamo.resp.commands import slowlog, subscriptions, watching
@@ -52,12 +52,10 @@ class RedisSession:
 
     Attributes:
         commands: how many were answered.
-        is_stopping: commands are refused, since the node shuts down.
     """
 
     def __init__(self, client: RedisClient) -> None:
         self.commands = 0
-        self.is_stopping = False
         self._client = client
         self._logins = client.api.logins
         self._checks_logins = self._logins.applies_to(())
@@ -101,6 +99,11 @@ class RedisSession:
     def is_in_multi(self) -> bool:
         """Whether commands are being queued."""
         return self._transaction is not None
+
+    @property
+    def is_between_commands(self) -> bool:
+        """Whether no command has arrived in part, and no MULTI or WATCH is open."""
+        return not (self.held_bytes or self.is_in_multi or self._client.watched)
 
     @property
     def queued(self) -> int:
@@ -256,8 +259,6 @@ class RedisSession:
         """
         client = self._client
         client.last_command, client.last_active_at_s = command.name, self._began_s
-        if self.is_stopping:
-            raise NotReady("this node is stopping")
         if client.subscriptions:
             subscriptions.require_allowed(client, command.name)
         if command.needs is None:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Set
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import Protocol
 
 from dynamo.core.backoff import next_pause_s
@@ -15,8 +15,8 @@ log = logging.getLogger(__name__)
 
 REDIAL_S_MIN = 0.05
 REDIAL_S_MAX = 1.0
-"""The pause between dials doubles from the minimum to the maximum. A node that returns is connected
-within the maximum plus the time of a dial; one that stays away costs one dial a second."""
+"""The pause between dials doubles from the minimum to the maximum. A node that stays away costs
+one dial a second. One that has restarted ends the pause with its hello."""
 
 REDIALS_AT_ONCE = 8
 """Peers that were silent at their last dial take turns, so with more of them each waits longer.
@@ -59,10 +59,21 @@ class PeerLink:
         self._loop = asyncio.get_running_loop()
         self.failure: PeerError = PeerUnreachable(f"{node} is being dialled")
         self.tried = False
+        self._peer_start = b""
+        self._has_restarted = asyncio.Event()
         self.attempt: asyncio.Future[None] | None = self._loop.create_future()
         self.task = self._loop.create_task(self._run(), name=f"link to {node}")
         # A task that is cancelled before its first step never reaches its own `finally`.
         self.task.add_done_callback(lambda _task: self._end_attempt())
+
+    def on_hello(self, start: bytes) -> None:
+        """The peer has dialled this node. Only its first hello after a start ends a pause.
+
+        Otherwise two nodes whose connections keep breaking would dial each other without a pause.
+        """
+        if start != self._peer_start:
+            self._peer_start = start
+            self._has_restarted.set()
 
     async def _run(self) -> None:
         redial_s, was_silent = REDIAL_S_MIN, False
@@ -76,7 +87,11 @@ class PeerLink:
             if caller is not None and await self._hold(caller) >= REDIAL_S_MAX:
                 redial_s = REDIAL_S_MIN
             del caller  # frees its buffers
-            await asyncio.sleep(self._peers.pause_s(redial_s))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._peers.pause_s(redial_s)):
+                    await self._has_restarted.wait()
+                self._has_restarted.clear()
+                redial_s, was_silent = REDIAL_S_MIN, False
             redial_s = next_pause_s(redial_s, REDIAL_S_MIN, REDIAL_S_MAX)
 
     async def _dial(self) -> OutgoingConnection | None:

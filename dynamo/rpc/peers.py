@@ -139,6 +139,11 @@ class Peers(CallerOwner):
         for node in sorted(self._wanted_peers):
             self._link(node)
 
+    def on_hello(self, node: NodeId, start: bytes) -> None:
+        """A process of a peer has dialled this node, so it can be dialled back."""
+        if (link := self._links.get(node)) is not None:
+            link.on_hello(start)
+
     def was_tried(self, node: NodeId) -> bool:
         """Whether at least one dial to a wanted peer has succeeded or failed."""
         link = self._links.get(node)

@@ -8,7 +8,7 @@ bytes only end the connection of the peer that sent them.
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -68,6 +68,7 @@ class RpcServer(PeerConnections):
         requests_expired: requests whose deadline had passed before they were handled. They get no
             reply, because the peer no longer waits.
         refused: refused handshakes.
+        on_hello: called with each peer that is welcomed, and the start of its process.
     """
 
     def __init__(
@@ -88,9 +89,15 @@ class RpcServer(PeerConnections):
         self.requests_in = 0
         self.requests_expired = 0
         self.refused = 0
+        self.on_hello: Callable[[NodeId, bytes], None] = lambda _node, _start: None
         self._wire = wire
         self._listener: ListeningPort | None = None
         self._in_use: dict[NodeId, _PeerConnection] = {}
+
+    @property
+    def callers(self) -> Set[NodeId]:
+        """The peers that have sent a request over a connection that is still open."""
+        return self._in_use.keys()
 
     async def start(self, address: Address) -> None:
         """Listen.
@@ -190,6 +197,7 @@ class _PeerConnection(PeerConnection):
                 self._id_holder = claim
                 self._send_times = SendTimeEstimator(now_s)
                 self.write(identity.welcome(node, standing))
+                self._server.on_hello(node, process.start)
                 return
             taken_at, standing = rival.process.address, None
             refusal = f"{node} runs already at {taken_at}"

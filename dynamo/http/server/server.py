@@ -65,6 +65,7 @@ class HttpServer:
         Raises:
             StartupError: the address cannot be listened on.
         """
+        self.connections.is_draining = self.connections.is_stopped = False
         try:
             await self._listener.open(self._port.address)
         except OSError as error:
@@ -83,4 +84,3 @@ class HttpServer:
         """Stop listening, finish the requests in flight, and close all connections."""
         await self._listener.close()
         await self.connections.drain()
-        self.dispatcher.stop()

@@ -2,6 +2,7 @@
 
 The answer changes whenever a peer loses or regains its quorums, and counts only while that peer can
 be reached. So it is polled, and not spread by gossip. Below level 3 no peer is asked.
+A node that is about to stop tells its peers without being asked, from level 5 on.
 """
 
 import asyncio
@@ -13,11 +14,11 @@ from dynamo.core.cluster.placement import SeatState
 from dynamo.core.features import Feature
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.calls import Send, call_all
+from dynamo.node.calls import DONE, Send, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Job, Part, answered_by
-from dynamo.rpc.messages.membership import AskRedisAddress, RedisAddress
+from dynamo.node.part import Handlers, IncomingCall, Job, Part, answered_by
+from dynamo.rpc.messages.membership import AskRedisAddress, RedisAddress, WithdrawRedisAddress
 
 INTERVAL_S: Final = 1.0
 """The pause between polls, and the time limit for an answer."""
@@ -38,10 +39,12 @@ class RedisAddresses(Part):
 
     Attributes:
         is_ready: whether this node accepts Redis clients; `api/readiness.py` sets it.
+        on_withdrawal: called when this node or a peer is about to stop.
     """
 
     def __init__(self, ctx: NodeContext, view: ClusterView, send: Send) -> None:
         self.is_ready: Callable[[], bool] = lambda: False
+        self.on_withdrawal: list[Callable[[], None]] = []
         self._view = view
         self._send = send
         self._own = ctx.config.advertised_redis
@@ -50,7 +53,7 @@ class RedisAddresses(Part):
         self._rounds = 0
 
     def handlers(self) -> Handlers:
-        return {AskRedisAddress: answered_by(self._answer)}
+        return {AskRedisAddress: answered_by(self._answer), WithdrawRedisAddress: self._forget}
 
     def jobs(self) -> Mapping[str, Job]:
         return {"Redis addresses": self._step} if self._own else {}
@@ -62,6 +65,19 @@ class RedisAddresses(Part):
         if self._own and self.is_ready():
             found[view.me] = self._own
         return found
+
+    async def withdraw(self) -> None:
+        """Tell all nodes that this one takes no more clients, and wait until they know."""
+        if self._own and self._view.level >= WithdrawRedisAddress.level:
+            requests = dict.fromkeys(sorted(self._view.reachable), WithdrawRedisAddress())
+            await call_all(self._send, requests, INTERVAL_S)
+
+    def _forget(self, _: WithdrawRedisAddress, asked: IncomingCall) -> None:
+        self._peer_addresses.pop(asked.node, None)
+        self._last_asked_round.pop(asked.node, None)
+        for withdrawn in self.on_withdrawal:
+            withdrawn()
+        asked.respond(DONE)
 
     def _answer(self, _: AskRedisAddress) -> RedisAddress:
         return RedisAddress(*self._own) if self._own and self.is_ready() else RedisAddress("", 0)
@@ -91,7 +107,7 @@ class RedisAddresses(Part):
         for node, reply in replies.items():
             if isinstance(reply, DynamoError):  # the heartbeats decide whether it is down
                 continue
-            if reply.port:
+            if reply.port and node in self._last_asked_round:  # or it has withdrawn meanwhile
                 self._peer_addresses[node] = Address(reply.host, reply.port)
             else:
                 self._peer_addresses.pop(node, None)

@@ -92,7 +92,7 @@ class Links(Part):
             resolve=self._resolve,
             rng=ctx.rng,
             on_outcome=self._on_outcome,
-            on_connected=lambda node: self.heartbeats.on_connected(node),
+            on_connected=self._on_connected,
             on_lost=lambda node: self.heartbeats.on_lost(node),
             limits=PeersLimits(
                 frame_bytes_max=ctx.frame_bytes_max,
@@ -109,6 +109,7 @@ class Links(Part):
             self._handle,
             limits=ServerLimits(frame_bytes_max=ctx.frame_bytes_max),
         )
+        self.server.on_hello = self.peers.on_hello
         self.detector = Detector(
             expected_s=ctx.config.heartbeat_interval_s,
             suspect_phi=ctx.config.suspect_phi,
@@ -175,6 +176,10 @@ class Links(Part):
         """
         await self.server.start(self._config.rpc_address)
 
+    def is_dialled_back(self) -> bool:
+        """Whether all peers that this node reaches send it their requests too."""
+        return self._view.reachable - {self._view.me} <= self.server.callers
+
     def keep(self) -> None:
         """Connect to all wanted nodes, and close the connections to others."""
         self.peers.keep(self._wanted_peers())
@@ -217,6 +222,11 @@ class Links(Part):
         self, peer: NodeId, request: Request[Any], deadline_s: float, respond: Respond
     ) -> None:
         self.served[type(request)](request, IncomingCall(peer, deadline_s, respond))
+
+    def _on_connected(self, node: NodeId) -> None:
+        self.heartbeats.on_connected(node)
+        # A peer that starts waits for a first request (`is_dialled_back`).
+        self.peers.send(node, Heartbeat(), HANDSHAKE_S_MAX, lambda _node, _reply: None)
 
     def _on_outcome(self, node: NodeId, ok: bool) -> None:
         if ok:

@@ -3,7 +3,7 @@
 1. It stays a replica until its partitions have moved. From then on it stores nothing new.
 2. It drops its copies once their replicas confirm them (`sync/orphans.py`), and gives its hints
    for nodes that are away to others.
-3. It refuses clients, finishes their requests, and says that it is empty.
+3. It sends its clients away, as before any stop (`Node.drain`), and says that it is empty.
 4. The next placement lists it as gone, and the process exits. Its name stays removed.
 """
 
@@ -41,7 +41,8 @@ class Decommissioner(Part):
 
     Attributes:
         is_dismissed: this node leaves and is no replica any more, so it must store nothing new.
-        is_closed: this node holds nothing, and takes no requests of clients.
+        should_close: it is dismissed and holds nothing, so its clients should leave.
+        is_closed: they have left, and it takes no requests. `Node` sets this.
         is_empty: it is closed, and has finished the requests that were in flight.
         obstacle: why a hint could not be handed over; "" if none is left for that reason.
     """
@@ -49,7 +50,7 @@ class Decommissioner(Part):
     def __init__(
         self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send, replica: Replica
     ) -> None:
-        self.is_dismissed = self.is_closed = self.is_empty = False
+        self.is_dismissed = self.should_close = self.is_closed = self.is_empty = False
         self.obstacle = ""
         self._view = view
         self._trees = stores.trees
@@ -77,7 +78,7 @@ class Decommissioner(Part):
             self._dismissed.set()
         else:
             self._dismissed.clear()
-            self.is_closed = self.is_empty = False
+            self.should_close = self.is_empty = False
 
     async def step(self) -> None:
         """Once this leaving node has no partition, hand over its hints and check for leftovers."""
@@ -96,7 +97,7 @@ class Decommissioner(Part):
             ):
                 in_flight = self._stats.gets_at_work + self._stats.puts_at_work
                 self.is_empty = self.is_closed and not in_flight
-                self.is_closed = True
+                self.should_close = True
         except DynamoError as error:
             log.debug("this node cannot leave yet", extra={"reason": str(error)})
 

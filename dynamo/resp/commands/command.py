@@ -107,6 +107,7 @@ class RedisClient:
     credentials: LoginCredentials | None = None
     watched: WatchedKey | None = None
     is_closing: bool = False
+    is_node_stopping: bool = False
     waiter: Waiter | None = None
     on_wait: Callable[[], None] = lambda: None
     pace: WorkBudget = field(default_factory=WorkBudget)

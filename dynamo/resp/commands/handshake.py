@@ -93,6 +93,7 @@ async def _log_in(client: RedisClient, user: bytes, password: bytes) -> None:
     except NotLoggedIn:
         raise Failure(_WRONG_PASSWORD) from None
     client.credentials = credentials
+    subscriptions.renew_login(client)
 
 
 async def select(client: RedisClient, words: Words) -> Reply:

@@ -6,7 +6,8 @@ from dynamo.api.pops import PopClient, Waiter
 from dynamo.core.commands.command import Caller, CommandSpec, Words
 from dynamo.core.commands.pops import PARSERS, PopParser
 from dynamo.core.commands.replies import NO_ARRAY, Reply
-from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, Runner
+from dynamo.errors import NotReady
+from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, Runner, hang_up
 
 
 def runner(row: CommandSpec[Caller]) -> Runner | None:
@@ -28,6 +29,10 @@ async def _run(
         popped = await client.api.pops.pop(
             request, PopClient(waiter, client.memory, TIMEOUT_S, check, client.on_wait)
         )
+    except NotReady:
+        if client.is_node_stopping:  # as Redis does; an error would end some workers
+            return hang_up(client)
+        raise
     finally:
         client.is_closing |= waiter.is_ended
     if popped is None:

@@ -12,6 +12,7 @@ of the store is affected.
 import hashlib
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from dynamo.core.commands.command import Words
@@ -129,9 +130,19 @@ async def address(client: RedisClient, words: Words) -> Reply:
         return Encoded(b"*-1\r\n") if client.protocol == 2 else None
 
 
-def send_switch_master(
+def send_events(
     client: RedisClient, before: Mapping[NodeId, Address], now: Mapping[NodeId, Address]
 ) -> None:
-    """Send a subscriber `+switch-master` with the node it should use, even if unchanged."""
-    old, new = (_ranked_servers(client, nodes)[0].host_and_port for nodes in (before, now))
-    subscriptions.switch_master(client, b" ".join([client.api.cluster_name.encode(), *old, *new]))
+    """Tell a subscriber which nodes have gone and come, and which to use, even if unchanged."""
+    send, name = partial(subscriptions.send_event, client), client.api.cluster_name.encode()
+    old, new = (_ranked_servers(client, nodes)[: 1 + OTHERS_MAX] for nodes in (before, now))
+    old_master = [name, *old[0].host_and_port]
+    if old[0].node not in now:
+        send(b"+sdown", b"master", *old_master)
+        send(b"+odown", b"master", *old_master, b"#quorum 1/1")
+    for event, servers, others in ((b"+sdown", old[1:], now), (b"-sdown", new, before)):
+        for one in servers:
+            if others.get(one.node) != one.address:
+                replica = [str(one.address).encode(), *one.host_and_port]
+                send(event, b"slave", *replica, b"@", *old_master)
+    send(b"+switch-master", *old_master, *new[0].host_and_port)

@@ -22,9 +22,6 @@ from dynamo.errors import Overloaded, PermissionDenied
 from dynamo.resp.commands.command import RedisClient, Runner
 from dynamo.resp.failures import reply_to
 
-_SWITCH: Final = b"+switch-master"
-_SWITCH_MASTER_TOPICS: Final = (Topic(_SWITCH, False), Topic(_SWITCH, True), Topic(b"*", True))
-
 _SENTINEL_NAMES: Final = SENTINEL_CHANNELS | {b"[-+]" + event for event in SENTINEL_EVENTS}
 
 _DUAL_USE_TOPICS: Final = frozenset(
@@ -167,6 +164,12 @@ def unsubscribe(*, is_pattern: bool) -> Runner:
     return run
 
 
+def renew_login(client: RedisClient) -> None:
+    """Let a connection's subscriptions depend on the password that it has just given."""
+    if client.subscriptions and client.credentials:
+        client.api.pubsub.renew_login(_recipient(client), client.credentials)
+
+
 def end_all(client: RedisClient) -> bool:
     """End a connection's subscriptions. Returns whether any of them was cluster-wide."""
     topics, client.subscriptions = [*client.subscriptions], {}
@@ -199,8 +202,9 @@ def needs_no_quorum(client: RedisClient) -> bool:
     )
 
 
-def switch_master(client: RedisClient, text: bytes) -> None:
-    """Send a message on `+switch-master`, once for each subscription that covers it."""
-    for topic in _SWITCH_MASTER_TOPICS:
+def send_event(client: RedisClient, channel: bytes, *words: bytes) -> None:
+    """Send a Sentinel's event, once for each subscription that covers it."""
+    patterns = (channel, b"[-+]" + channel[1:], b"*")
+    for topic in (Topic(channel, False), *(Topic(one, True) for one in patterns)):
         if topic in client.subscriptions:
-            client.open_mailbox().receive(Delivery(topic, _SWITCH, text))
+            client.open_mailbox().receive(Delivery(topic, channel, b" ".join(words)))

@@ -137,3 +137,8 @@ class RedisAddress(Reply):
 @request(61, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class AskRedisAddress(Request[RedisAddress]):
     """Asks whether the peer takes Redis clients (`node/extensions/redis_addresses.py`)."""
+
+
+@request(62, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=5)
+class WithdrawRedisAddress(Request[Done]):
+    """The sender is about to stop, and should be named to no Redis client any more."""

@@ -100,6 +100,7 @@ async def serving(node, local_password="", certificates=None, **how):
         yield server
     finally:
         await server.stop()
+        server.dispatcher.stop()
         api.stop()
 
 

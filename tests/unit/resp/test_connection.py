@@ -127,7 +127,7 @@ async def test_without_room_for_its_answer_a_write_is_not_called_undone():
         assert (await at.talk.ask("GETDEL", "k")).startswith("ERR outcome unknown")
 
 
-async def test_a_stopping_node_finishes_what_has_begun_and_refuses_the_rest(monkeypatch):
+async def test_a_stopping_node_answers_what_has_arrived_and_closes(monkeypatch):
     monkeypatch.setattr(clients, "GRACE_S", 0.01)
     async with front_end() as at:
         held = HeldUpdates(at)
@@ -138,6 +138,28 @@ async def test_a_stopping_node_finishes_what_has_begun_and_refuses_the_rest(monk
         await until(lambda: at.clients.is_stopped)
         held.let_go.set()
         assert await at.talk.read() == 1
-        assert (await at.talk.read()).code == "TRYAGAIN"
+        assert await at.talk.read() == 2
         assert await at.talk.read() == CLOSED
         await draining
+
+
+async def test_a_stopping_node_closes_after_a_reply_but_not_within_a_transaction(monkeypatch):
+    monkeypatch.setattr(clients, "GRACE_S", 600.0)
+    monkeypatch.setattr(connection, "FINISH_S", 0.0)
+    async with front_end() as at:
+        await at.talk.ask("PING")
+        draining = asyncio.create_task(at.clients.drain())
+        for command in [("WATCH", "n"), ("GET", "n"), ("MULTI",), ("INCR", "n")]:
+            await at.talk.ask(*command)
+        assert [await at.talk.ask("EXEC"), await at.talk.read()] == [[1], CLOSED]
+    await draining
+
+
+async def test_a_transaction_that_is_left_open_does_not_hold_up_a_stop(monkeypatch):
+    monkeypatch.setattr(clients, "GRACE_S", 0.01)
+    monkeypatch.setattr(clients, "STOP_S_MAX", 600.0)
+    monkeypatch.setattr(connection, "FINISH_S", 0.01)
+    async with front_end() as at:
+        await at.talk.ask("MULTI")
+        await asyncio.wait_for(at.clients.drain(), 5)
+        assert await at.talk.read() == CLOSED

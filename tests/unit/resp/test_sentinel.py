@@ -115,9 +115,23 @@ async def test_a_switch_is_published_and_repeated_until_no_node_is_left():
         at.api.readiness.redis_nodes = lambda: N2
         moved = b"alone a.example 1 b.example 2"
         assert [await news(at.talk), await news(at.talk)] == [[b"message", SWITCH, moved]] * 2
+        assert (await news(by_pattern))[2] == b"+odown"
         assert await news(by_pattern) == [b"pmessage", b"*", SWITCH, moved]
         at.api.readiness.redis_nodes = dict
         assert await at.talk.read() == CLOSED
+
+
+async def test_node_redis_hears_of_each_node_that_goes_or_comes(monkeypatch):
+    monkeypatch.setattr(failover, "REPEAT_LOOKS", 0)
+    async with sentinel() as at:
+        await at.talk.ask("PSUBSCRIBE", "[-+]sdown")
+        await at.talk.ask("PSUBSCRIBE", "[-+]odown")
+        at.api.readiness.redis_nodes = lambda: N2
+        assert [(await at.talk.read())[2:] for _ in range(3)] == [
+            [b"+sdown", b"master alone a.example 1"],
+            [b"+odown", b"master alone a.example 1 #quorum 1/1"],
+            [b"-sdown", b"slave b.example:2 b.example 2 @ alone a.example 1"],
+        ]
 
 
 async def test_the_channels_of_a_sentinel_can_be_subscribed_but_no_notifications():
