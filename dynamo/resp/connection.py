@@ -95,7 +95,7 @@ class RedisConnection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         if not self._clients.add(self):
             self._totals.rejected += 1
-            self._transport.write(_TOO_MANY)
+            self._send_error(_TOO_MANY)
             transport.close()
             return
         self._totals.accepted += 1
@@ -136,11 +136,12 @@ class RedisConnection(asyncio.Protocol):
             reply = session.end(may_send=is_next)
         except Exception:
             log.exception("a Redis command failed")
-            reply, self._is_broken = _BROKEN, True
+            self._send_error(_BROKEN)
+            reply, self._is_broken = None, True
         if reply is not None:
             self._totals.commands += 1
             self._send(reply)
-        if reply is None or self._is_wake_due or self._is_broken:
+        if reply is None or self._is_wake_due:
             self._wake()
         else:
             self._is_idle = True
@@ -211,10 +212,10 @@ class RedisConnection(asyncio.Protocol):
                 else:
                     await self._wait(session)
             if self._is_over_limit:
-                self._send(_NO_ROOM)
+                self._send_error(_NO_ROOM)
         except Exception:
             log.exception("a Redis command failed")
-            self._send(_BROKEN)
+            self._send_error(_BROKEN)
         finally:
             del self._totals.clients[client.number]
             session.end(may_send=False)
@@ -308,6 +309,10 @@ class RedisConnection(asyncio.Protocol):
             self._transport.write(data)
 
     write = _send
+
+    def _send_error(self, reply: bytes) -> None:
+        self._totals.errors.count(reply)
+        self._send(reply)
 
     def _backlog(self, session: RedisSession) -> ConnectionBacklog:
         transport = self._transport

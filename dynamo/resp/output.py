@@ -4,7 +4,7 @@ A few bytes can ask for a large reply many times over, as SMEMBERS in a MULTI do
 rendered one at a time, and each piece is counted before it is copied.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Final
 
@@ -22,15 +22,23 @@ _COPIED_BYTES_PER_STEP: Final = 1024
 
 
 async def encode_replies(
-    client: RedisClient, batch: Sequence[CommandPlan], replies: Iterable[Reply]
+    client: RedisClient,
+    batch: Sequence[CommandPlan],
+    replies: Iterable[Reply],
+    on_error: Callable[[int, bytes], None],
 ) -> bytearray:
-    """Encode the replies. Their bytes reuse the memory that was reserved for the values read."""
+    """Encode the replies. Their bytes reuse the memory that was reserved for the values read.
+
+    `on_error` gets each error, also one inside an EXEC's reply, with its index in the batch.
+    """
     output, memory, pace = bytearray(), client.memory, client.pace
     published = client.published
-    for plan, reply in zip(batch, replies, strict=True):
+    for at, (plan, reply) in enumerate(zip(batch, replies, strict=True)):
         start, steps_max = len(output), pace.steps + REPLY_STEPS_MAX
         try:
             for pieces in encode(reply, client.protocol):
+                if pieces[0][:1] == b"-":
+                    on_error(at, pieces[0])
                 size_bytes = sum(map(len, pieces))
                 pace.steps += len(pieces) + size_bytes // _COPIED_BYTES_PER_STEP
                 if pace.steps > steps_max:
@@ -47,6 +55,7 @@ async def encode_replies(
             had_effect = plans.may_write(plan) or client.published > published
             failure = plans.failure_reply(client, unknown if had_effect else error)
             output[start:] = b"".join(chain.from_iterable(encode(failure, client.protocol)))
+            on_error(at, bytes(output[start:]))
         published = client.published
     memory.shrink_to(len(output))
     return output

@@ -36,6 +36,7 @@ class RespServer:
             [
                 Gauge("redis_connections", "connections of Redis clients", lambda: totals.open),
                 Count("redis_commands", "commands of Redis clients", lambda: totals.commands),
+                *totals.errors.metrics(),
                 Gauge(
                     "subscriber_backlog_bytes",
                     "messages that subscribers have not read",

@@ -72,6 +72,7 @@ class RedisSession:
         self._stopwatch_s = client.api.stopwatch_s
         self._activity = client.totals.activity
         self._calls: list[Call] = []  # the commands of the batch that were not refused
+        self._refused: dict[int, str] = {}  # the names of the others, by their index in the batch
         self._began_s = 0.0
         # The command that ends the batch because it, or its login check, must be awaited: (command,
         # words, pending check).
@@ -149,6 +150,8 @@ class RedisSession:
         if not may_send or (data := short(reply, client.protocol)) is None:
             self._replies = [reply]
             return None
+        if data[:1] == b"-":
+            self._count_error(0, data)
         client.memory.release()
         self._end_batch()
         return data
@@ -170,10 +173,10 @@ class RedisSession:
                     replies = [await self._run_unbatched(command, words)]
                     batch.append(ready(replies[0]))
             except (Failure, DynamoError) as error:
-                self._refuse(command, error)
+                self._refuse(command, words, error)
         await client.pace.pause()
         encoded = await output.encode_replies(
-            client, batch, replies or await plans.run(client, batch)
+            client, batch, replies or await plans.run(client, batch), self._count_error
         )
         while client.deliveries:
             await client.deliveries.pop().wait()
@@ -192,14 +195,20 @@ class RedisSession:
                 slowlog.add(client, calls, took_s)
             calls.clear()
         self._batch.clear()
-        self._batch_bytes = 0
+        self._batch_bytes, self._refused = 0, {}
+
+    def _count_error(self, at: int, reply: bytes) -> None:
+        client, plan = self._client, self._batch[at]
+        names = (command.name for command, _, planned in self._calls if planned is plan)
+        name = self._refused.get(at) or next(names, client.last_command)
+        client.totals.errors.count(reply, name, client.socket.peer)
 
     def _collect_batch(self) -> None:
         """Plan the commands that have arrived, stopping at the first that must be awaited."""
         client = self._client
         self._began_s = self._stopwatch_s()
         for _ in range(BATCH_MAX):
-            command = None
+            command = words = None
             try:
                 if (words := self._next_command()) is None:
                     return
@@ -214,7 +223,7 @@ class RedisSession:
                     return
                 self._add(command, words)
             except (Failure, DynamoError) as error:
-                self._refuse(command, error)
+                self._refuse(command, words, error)
             if not self._parser.has_input or client.is_closing or client.pace.is_due:
                 return
 
@@ -229,7 +238,11 @@ class RedisSession:
         self._batch.append(plan)
         self._calls.append((command, words, plan))
 
-    def _refuse(self, command: Command | None, error: Failure | DynamoError) -> None:
+    def _refuse(
+        self, command: Command | None, words: Words | None, error: Failure | DynamoError
+    ) -> None:
+        if words:
+            self._refused[len(self._batch)] = words[0][:32].lower().decode(errors="replace")
         self._batch.append(ready(plans.failure_reply(self._client, error)))
         self._abort(command)
         if command and command.changes_connection and isinstance(error, _OVERLOAD_ERRORS):

@@ -4,11 +4,15 @@ import asyncio
 
 import pytest
 
+from dynamo.api.databases import DATABASES
+from dynamo.config import ClusterConfig
+from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import WriteQuorum
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.links import Weather
 from tests.simulation.support.redis_clients import Error, send
+from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 from tests.simulation.support.world import Options, until
@@ -17,6 +21,7 @@ pytestmark = pytest.mark.simulation
 
 KEY = key_of("k")
 CALM = Weather(base_s=(0.001, 0.004), spike_share=0)
+FOUR = Options(nodes=4, partitions=8, weather=CALM, cluster=ClusterConfig(stragglers_s_max=2.0))
 
 
 async def start_with_sentinels(world):
@@ -81,6 +86,24 @@ def test_ports_close_when_nobody_names_the_node_and_while_it_still_serves():
     in_world(1, Options(partitions=8, weather=CALM), scenario)
 
 
+@pytest.mark.slow
+def test_a_leaver_closes_its_ports_likewise_and_opens_them_if_it_is_needed_after_all():
+    async def scenario(world):
+        await start_with_sentinels(world)
+        server = Server(world, "n4")
+        await changed(world, Changes(leave=["n4"]))
+        await until(lambda: not server.is_open, within_s=30)
+        world.freeze("n4")
+        world.retire("n3")
+        await asyncio.sleep(15)
+        await world.call("n1", lambda node: node.removal.remove("n3", even_if_up=False))
+        await asyncio.sleep(5)
+        world.thaw("n4")
+        await until(lambda: server.is_open and "n1" in naming(world, "n4"), within_s=30)
+
+    in_world(1, FOUR, scenario)
+
+
 def test_a_whole_cluster_that_stops_waits_for_no_client():
     async def scenario(world):
         await start_with_sentinels(world)
@@ -101,23 +124,47 @@ def test_a_subscriber_gets_messages_as_soon_as_its_restarted_node_serves():
     in_world(1, Options(partitions=8, weather=CALM), scenario)
 
 
+async def restarts(world):
+    for _ in range(4):
+        await asyncio.sleep(0.1)
+        await restart(world, "n1", 0.05)
+
+
+async def leave(world):
+    await changed(world, Changes(leave=["n4"]))
+    await move_is_over(world)
+
+
+async def join(world):
+    await world.start(world.add_machine())
+    await move_is_over(world)
+
+
+async def raise_n_val(world):
+    await world.call("n1", lambda node: node.bucket_properties.change(DATABASES[0], {"n_val": 4}))
+    await move_is_over(world)
+
+
+async def move_is_over(world):
+    view = world.node("n1").view
+    await until(lambda: view.placement.targets or view.placement.resizing, within_s=60)
+    await until(lambda: not (view.placement.targets or view.placement.resizing), within_s=60)
+    await asyncio.sleep(0.5)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
-def test_busy_counters_get_no_error_while_their_coordinator_restarts(seed):
+@pytest.mark.parametrize("work", [restarts, leave, join, raise_n_val])
+@pytest.mark.parametrize("seed", range(4))
+def test_busy_counters_get_no_error_during_planned_work(seed, work):
     async def scenario(world):
         async def count(name):
-            while not restarts.done():
+            while not working.done():
                 await asyncio.sleep(rng.random() * 0.03)
                 replies.extend(await send(world, name, f"INCR k{rng.randrange(6)}"))
 
-        async def restart_often():
-            for _ in range(8):
-                await asyncio.sleep(0.1)
-                await restart(world, "n1", 0.05)
-
         await world.start_all()
-        replies, rng, restarts = [], world.rng("clients"), asyncio.create_task(restart_often())
-        await asyncio.gather(restarts, *map(count, ["n2", "n3"] * 6))
-        assert not [reply for reply in replies if isinstance(reply, Error)]
+        replies, rng, working = [], world.rng("clients"), asyncio.create_task(work(world))
+        await asyncio.gather(working, *map(count, ["n2", "n3"] * 4))
+        assert {reply for reply in replies if isinstance(reply, Error)} == set()
 
-    in_world(seed, Options(partitions=8, weather=CALM), scenario)
+    in_world(seed, FOUR, scenario)

@@ -293,3 +293,17 @@ def failed_requests(seen: Evidence) -> Iterator[Finding]:
         yield Finding(Tone.BAD, "Requests failed", said, "No. Many clients get errors.", to_do)
     else:
         yield Finding(Tone.WARN, "Requests failed", said, "At a cost. Some get errors.", to_do)
+
+
+def refused_commands(seen: Evidence) -> Iterator[Finding]:
+    """Redis commands that no retry helps. Some programs hide these errors."""
+    if nodes := seen.nodes_where(lambda vitals: vitals.recent.refused_commands):
+        count = seen.total(lambda vitals: vitals.recent.refused_commands)
+        yield Finding(
+            Tone.WARN,
+            "Clients send commands that are refused",
+            f"{list_nodes(nodes)} refused {pluralize(count, 'Redis command')} {LATELY}, as"
+            " unsupported or not granted; the log says which.",
+            "At a cost. A program may hide the error, and leave its work undone.",
+            f'Search the log of {list_nodes(nodes)} for "a Redis command is refused".',
+        )

@@ -39,6 +39,13 @@ class Counts(Struct, frozen=True, kw_only=True):
     commits_failed: Whole = 0
     hints_refused: Whole = 0
     corrupted_records: Whole = 0
+    redis_errors_unsupported: Whole = 0
+    redis_errors_noperm: Whole = 0
+
+    @property
+    def refused_commands(self) -> int:
+        """Redis commands that this store lacks, or for which their user has no grant."""
+        return self.redis_errors_unsupported + self.redis_errors_noperm
 
     @property
     def failed(self) -> int:

@@ -18,6 +18,7 @@ from dynamo.core.ids import KEY_BYTES_MAX, TAG_BYTE, Bucket, Key, encode_key
 from dynamo.core.users.permissions import ANY, Permission, Scope
 from dynamo.core.users.rates import RateLimiter
 from dynamo.resp.activity import CommandStats
+from dynamo.resp.error_stats import ErrorStats
 from dynamo.resp.mailbox import Mailbox, MailboxMemory, SubscriberConnection
 
 TIMEOUT_S: Final = 4.0
@@ -48,6 +49,7 @@ class ConnectionTotals:
         default_factory=dict
     )
     activity: CommandStats = field(default_factory=CommandStats)
+    errors: ErrorStats = field(default_factory=ErrorStats)
     log_rates: RateLimiter = field(default_factory=lambda: RateLimiter(LOG_PAUSE_S))
     mailboxes: MailboxMemory = field(default_factory=MailboxMemory)
     accepted: int = 0

@@ -106,6 +106,7 @@ def _stats_section(client: RedisClient) -> _Fields:
         "keyspace_misses": client.api.operations.misses,
         "pubsub_channels": kinds[False],
         "pubsub_patterns": kinds[True],
+        "total_error_replies": totals.errors.by_code.total(),
     }
 
 
@@ -162,6 +163,9 @@ _SECTIONS: Final[dict[str, Callable[[RedisClient], _Fields]]] = {
     "Stats": _stats_section,
     "Replication": lambda _: {"role": "master", "connected_slaves": 0},
     "Commandstats": _commandstats_section,
+    "Errorstats": lambda client: {
+        f"errorstat_{code}": f"count={n}" for code, n in client.totals.errors.by_code.items() if n
+    },
     "Cluster": lambda _: {"cluster_enabled": 0},
     "Dynamo": _scopes_section,
     "Keyspace": _keyspace_section,

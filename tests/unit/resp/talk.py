@@ -59,7 +59,8 @@ class Talk:
         number = int(rest)
         if kind == b":":
             return number
-        if kind == b"*":
+        number *= 2 if kind == b"%" else 1
+        if kind in b"*>%":
             return None if number < 0 else [await self.read() for _ in range(number)]
         return None if number < 0 else (await self.reader.readexactly(number + 2))[:-2]
 

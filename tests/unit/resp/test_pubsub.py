@@ -216,3 +216,15 @@ async def test_a_subscriber_that_is_behind_gets_whole_messages_before_its_replie
         slow.writer.transport.resume_reading()
         assert [(await slow.read())[2] for _ in messages] == messages
         assert [await slow.read(), await slow.read()] == [[b"unsubscribe", b"c", 0], None]
+
+
+async def test_only_a_subscriber_that_has_given_the_new_password_outlasts_the_old_one():
+    async with front_end(logins="required") as at, at.another() as stale:
+        old = await at.api.users.create("ear", UserChange(grant=[Grant(SUBSCRIBE)]))
+        for talk in (at.talk, stale):
+            await talk.ask("HELLO", 3, "AUTH", "ear", old.password)
+            await talk.ask("SUBSCRIBE", "news")
+        change = UserChange(generate_password=True, keep_old_password=True)
+        await at.talk.ask("AUTH", "ear", (await at.api.users.change("ear", change)).password)
+        await at.api.users.change("ear", UserChange(drop_old_password=True))
+        assert [await stale.read(), await at.talk.ask("ECHO", "here")] == [CLOSED, b"here"]

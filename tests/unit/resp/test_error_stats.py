@@ -1,0 +1,59 @@
+"""No refusal is invisible: errors are counted, and refusals are logged and reported."""
+
+from dynamo.core.reports.evidence import Tone
+from dynamo.resp.error_stats import CODES_MAX, LOGGED_MAX, ErrorStats
+from tests.unit.resp.talk import front_end
+
+TWO_KEYS = ("EVAL", "return 1", 2, "a", "b")
+
+
+def refusals(caplog):
+    return [record for record in caplog.records if record.name.endswith("error_stats")]
+
+
+async def test_errors_are_counted_by_code_also_in_transactions_and_scripts():
+    async with front_end() as at:
+        for command in [
+            *[("SET", "k", "-ERR " * 100), ("GET", "k"), ("MGET", "k", "k"), ("LPOP", "k")],
+            *[("MULTI",), ("GET", "k"), TWO_KEYS, ("INCR", "k"), ("EXEC",)],
+            ("EVAL", "return redis.pcall('get', 'other')", 1, "k"),
+            ("XADD", "events"),
+        ]:
+            await at.talk.ask(*command)
+        assert sorted((await at.talk.ask("INFO", "errorstats")).split()[2:]) == [
+            b"errorstat_ERR:count=1",
+            b"errorstat_UNSUPPORTED:count=3",
+            b"errorstat_WRONGTYPE:count=1",
+        ]
+        stats = at.node.statistics.read()
+        assert (stats["redis_errors_total"], stats["redis_errors_unsupported_total"]) == (5, 3)
+
+
+async def test_the_first_refusal_of_each_command_is_logged_without_its_arguments(caplog):
+    async with front_end() as at:
+        commands = 2 * [("PING",), ("FROB", "secret"), TWO_KEYS, ("WATCH", "a", "b"), ("GET",)]
+        at.talk.send(*commands)
+        for _ in commands:
+            await at.talk.read()
+    assert [one.command for one in refusals(caplog)] == ["frob", "eval", "watch"]
+    assert all(
+        "127.0.0.1:" in one.client and "secret" not in one.reason for one in refusals(caplog)
+    )
+
+
+async def test_the_verdict_tells_of_refusals_without_holding_up_a_rolling_restart():
+    async with front_end() as at:
+        before = (await at.node.reports.health()).verdict
+        await at.talk.ask(*TWO_KEYS)
+        after = (await at.node.reports.health()).verdict
+        assert (after.tone, after.also[:-1]) == (before.tone, before.also)
+        assert after.also[-1].tone is Tone.WARN
+
+
+def test_invented_codes_and_commands_fill_neither_memory_nor_log(caplog):
+    stats = ErrorStats()
+    for number in range(300):
+        stats.count(b"-%c%c x\r\n" % (65 + number // 26, 65 + number % 26))
+        stats.count(b"-UNSUPPORTED \xff\r\n", f"command{number}")
+    assert (len(stats.by_code), stats.by_code.total()) == (CODES_MAX, 600)
+    assert len(refusals(caplog)) == LOGGED_MAX
