@@ -45,9 +45,6 @@ SHORT, RESTART = "short", "restart"
 ROTTING = (Table.OBJECTS, Table.TREES, Table.HINTS, Table.HINT_ORDER, Table.TOMBSTONES)
 """Where records rot. What is in `META` is written anew at every start or change."""
 
-DRAINED_S = 0.5
-"""For the requests of its own clients, before a node stops."""
-
 LIE_S_MAX = 4.0
 """A disk that goes back by more than a tombstone takes to be collected brings the value back."""
 
@@ -277,7 +274,6 @@ class Nemesis:
         machine = world.machines[rng.choice(world.names)]
         world.note_fault(machine.name, f"{machine.name} drains")
         await world.call(machine.name, lambda node: node.drain())
-        await asyncio.sleep(DRAINED_S)
         await world.stop(machine.name)
         await asyncio.sleep(lasts_s)
         await self._start(machine)
