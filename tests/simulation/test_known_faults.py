@@ -13,7 +13,6 @@ pytestmark = [pytest.mark.simulation, pytest.mark.thorough]
 KNOWN_FAULTS = (
     (3, "planned", "the last pop of a long pipeline is begun without the time to end"),
     (42, "planned", "a move stops the writes of a large key while it is copied"),
-    (12, "planned", "a restarted node and its successor both coordinate a key"),
     (201, "linearizable", "RENAME deletes writes that it has not copied"),
     (290, "linearizable", "a restore joins two lists by position"),
     (194, "linearizable", "a restore silently skips a key that was written after a flush"),
