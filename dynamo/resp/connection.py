@@ -95,7 +95,8 @@ class RedisConnection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         if not self._clients.add(self):
             self._totals.rejected += 1
-            self._send_error(_TOO_MANY)
+            self._totals.errors.count(_TOO_MANY)
+            self._transport.write(_TOO_MANY)
             transport.close()
             return
         self._totals.accepted += 1
