@@ -171,7 +171,7 @@ class _Writer:
             await self._redis.ask(self._nodes[number % len(self._nodes)], DATABASE, *words)
         except CommandError as error:
             self.failed += 1
-            self.refused += str(error).startswith("OOM")
+            self.refused += "no free space" in str(error)
             return False
         self.stored += 1
         return True

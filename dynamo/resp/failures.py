@@ -2,7 +2,7 @@
 
 ERR outcome unknown   the command may have had an effect, or may still have one
 TRYAGAIN              it had none, and may succeed later; some clients repeat it by themselves
-OOM                   nodes have no free space; the text says whether it may have had an effect
+OOM                   it had none, because nodes have no free space
 NOAUTH, NOPERM        it had none; a login or a grant is missing
 UNSUPPORTED           it had none; Redis may run it, but this store does not, or not at this size
 any other ERR         it had none, and Redis refuses it too
@@ -27,9 +27,10 @@ from dynamo.errors import (
 def reply_to(error: DynamoError) -> Failure:
     """The reply to a command that ended with `error`."""
     if isinstance(error, OutOfSpace):
-        # Avoids the wording of the replies below, which clients match to decide on a retry.
-        effect = "nothing was stored" if error.definite else "the write may still take effect"
-        return Failure(f"OOM {error.reason}; {effect}")
+        if not error.definite:
+            return Failure(f"ERR outcome unknown: {error.reason}")
+        # Avoids the wording of TRYAGAIN, which clients match to decide on a retry.
+        return Failure(f"OOM {error.reason}; nothing was stored")
     said = str(error)
     if isinstance(error, QuorumError):
         said = f"too few replicas ({said}){error.reason and '; '}{error.reason}"

@@ -12,7 +12,7 @@ from operator import attrgetter
 import msgspec
 
 from dynamo.errors import Overloaded, StorageError
-from dynamo.storage.engine import KEY_BYTES_MAX, Batch, CommitCounts, OnCommit, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, Batch, CommitCounts, OnCommit, RemovalBatch, Table
 
 _OPERATION_BYTES = 256
 """The memory of an operation besides its key and value: tuples, objects, a callback."""
@@ -36,6 +36,13 @@ def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> in
         for one in batch
         if one.table is not Table.META
     )
+
+
+def may_use_reserve(
+    batch: Batch, get: Callable[[Table, bytes], bytes | None], spare_bytes: int
+) -> bool:
+    """Whether a batch is stored although the space for data is used up."""
+    return added_bytes(batch, get) <= (spare_bytes if isinstance(batch, RemovalBatch) else 0)
 
 
 class QueuedCommit(msgspec.Struct):

@@ -52,6 +52,13 @@ Batch = Sequence[Operation]
 """Operations that are stored together, as a list or a tuple."""
 
 
+class RemovalBatch(list[Operation]):
+    """A batch that leaves no key with more content, and so may use `Engine.spare_bytes`.
+
+    It can still add bytes: clocks grow, and replaced chunks may have to stay for a while.
+    """
+
+
 class CommitCounts(NamedTuple):
     """What became durable since the engine was opened.
 
@@ -102,6 +109,7 @@ class Engine(Protocol):
         * A batch that did not fit (disk, quota or map full) fails alone; later ones may succeed.
         * Data leaves a reserve free, for batches that add none: those that change only `META`, or
           make values smaller. So a full node still votes, learns placements, and drops keys.
+          A `RemovalBatch` may add bytes, but leaves at least half of the reserve.
 
     Attributes:
         is_cold: reads often have to wait for the disk, so they should be prefetched.
@@ -221,6 +229,11 @@ class Engine(Protocol):
     @property
     def size(self) -> Size:
         """How much is stored, all committed batches included. Reads no data."""
+        ...
+
+    @property
+    def spare_bytes(self) -> int:
+        """How much a `RemovalBatch` may add: the free space, and a part of the reserve."""
         ...
 
     @property

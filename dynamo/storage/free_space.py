@@ -32,6 +32,9 @@ _QUEUED_S: Final = 0.001
 _KEY_BYTES_MAX: Final = 2**16
 """What the entries of a new key may need besides its state: a page in each table, and copies."""
 
+_OPEN_S: Final = 2.0
+_OPEN_KEYS_MAX: Final = 1000
+
 
 def wanted_of(size_bytes: int) -> int:
     """How much of a store should be free: a quarter up to 2 GiB, and at least an eighth."""
@@ -66,6 +69,7 @@ class FreeSpace:
         self._waiting_bytes = self._admitted_bytes = 0
         self._waits_below_bytes = math.inf
         self._scattered_bytes, self._scattered_until_s = 0, 0.0
+        self._open_until_s: dict[bytes, float] = {}
 
     def _measured(self) -> tuple[int, int]:
         """The usable free bytes once the queued writes are stored, and the target for them."""
@@ -88,8 +92,9 @@ class FreeSpace:
 
     def did_not_fit(self) -> None:
         """Note that a write did not fit. If much space is free, count it as scattered."""
+        free_bytes, wanted_bytes = self._measured()
+        self.is_near = is_near(free_bytes, wanted_bytes)
         if self.is_near:
-            free_bytes, wanted_bytes = self._measured()
             more_bytes = max(free_bytes - wanted_bytes // 4, 0)
             self._take_as_scattered(min(self._scattered_bytes + more_bytes, 2 * wanted_bytes))
 
@@ -118,10 +123,29 @@ class FreeSpace:
 
     def is_full(self, size_bytes: int) -> bool:
         """Whether a new key with a state of this size is unlikely to fit."""
-        if not self.is_near:
-            return False
+        return self.is_near and self._for_state_bytes() < size_bytes
+
+    def _for_state_bytes(self) -> int:
         held_bytes, room_bytes, _ = self._engine.size
-        return room_bytes < size_bytes + min(_KEY_BYTES_MAX, held_bytes // 64)
+        return room_bytes - min(_KEY_BYTES_MAX, held_bytes // 64)
+
+    def for_content(self) -> tuple[int, int]:
+        """How many bytes of values a write can add, and a removal. Pages may be half empty."""
+        free_bytes = max(self._for_state_bytes() - self._engine.queued_bytes, 0)
+        return free_bytes // 2, self._engine.spare_bytes // 2
+
+    def open_reserve(self, storage_key: bytes) -> None:
+        """For a moment, count all writes of a key as removals."""
+        keys = self._open_until_s
+        keys.pop(storage_key, None)
+        keys[storage_key] = asyncio.get_running_loop().time() + _OPEN_S
+        if len(keys) > _OPEN_KEYS_MAX:
+            del keys[next(iter(keys))]
+
+    def is_reserve_open(self, storage_key: bytes) -> bool:
+        """Whether `open_reserve` was just called for this key."""
+        until_s = self._open_until_s.get(storage_key)
+        return until_s is not None and asyncio.get_running_loop().time() < until_s
 
     # -- writes that wait ------------------------------------------------------------------------
 
@@ -149,6 +173,11 @@ class FreeSpace:
             ended = asyncio.Event()
             self.wait(size_bytes, until_s, ended.set)
             await ended.wait()
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether space has been short ever since nothing could be freed."""
+        return self._waits_below_bytes != math.inf
 
     def give_up(self) -> None:
         """Release all waiting writes, because nothing can be freed now.

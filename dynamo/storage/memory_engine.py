@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from dynamo.errors import CommitFailed, NoRoom, StorageError
-from dynamo.storage.commits import CommitQueue, QueuedCommit, added_bytes
+from dynamo.storage.commits import CommitQueue, QueuedCommit, added_bytes, may_use_reserve
 from dynamo.storage.engine import CommitCounts, OnCommit, Operation, PutRow, Size, Table
 
 _T = TypeVar("_T")
@@ -32,12 +32,15 @@ class Disk:
         held_bytes: the size of all values.
         bytes_max: data that would make them larger is refused.
         full: another program has taken all free space, so batches that add data are refused.
+        reserve_bytes: how much removals may add to a full disk.
         exhausted: the reserve is gone too, so every batch is refused.
     """
 
     def __init__(self) -> None:
         self.held_bytes = 0
         self.bytes_max = 2**40
+        self.reserve_bytes = 2**20
+        self._reserve_used_bytes = 0
         self.full = self.exhausted = False
         self._kept: Disk | None = None  # what a power cut leaves, if `lie` was called
         self._values: dict[Table, dict[bytes, bytes]] = {table: {} for table in Table}
@@ -47,6 +50,12 @@ class Disk:
     def room_bytes(self) -> int:
         """How much more data fits."""
         return 0 if self.full or self.exhausted else max(self.bytes_max - self.held_bytes, 0)
+
+    @property
+    def spare_bytes(self) -> int:
+        """How much removals may add."""
+        left_bytes = max(self.reserve_bytes - self._reserve_used_bytes, 0)
+        return 0 if self.exhausted else self.room_bytes + left_bytes
 
     def copy(self) -> "Disk":
         """An independent copy of the disk's current content."""
@@ -101,8 +110,11 @@ class Disk:
 
     def store(self, batch: Sequence[Operation]) -> bool:
         """Apply all operations in order, or none if they do not fit; returns whether it did."""
-        if self.exhausted or added_bytes(batch, self.get) > self.room_bytes:
+        excess_bytes = added_bytes(batch, self.get) - self.room_bytes
+        fits = excess_bytes <= 0 or may_use_reserve(batch, self.get, self.spare_bytes)
+        if self.exhausted or not fits:
             return False
+        self._reserve_used_bytes = max(self._reserve_used_bytes + excess_bytes, 0)
         for operation in batch:
             self.apply(operation)
         return True
@@ -250,6 +262,10 @@ class MemoryEngine:
     def size(self) -> Size:
         """How much is stored."""
         return Size(self._disk.held_bytes, self._disk.room_bytes)
+
+    @property
+    def spare_bytes(self) -> int:
+        return self._disk.spare_bytes
 
     @property
     def commit_counts(self) -> CommitCounts:

@@ -24,6 +24,7 @@ from contextlib import suppress
 from functools import partial
 
 from dynamo.core.actors import Minter
+from dynamo.core.chunks.heads import content_bytes
 from dynamo.core.codec import (
     clock_of,
     decode_siblings,
@@ -40,7 +41,15 @@ from dynamo.storage.chunks.store import ChunkStore
 from dynamo.storage.collected import RecentlyCollected
 from dynamo.storage.companions import UNREAD, Companion, ObjectChange
 from dynamo.storage.dropped import DroppedBuckets
-from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, PutRow, Table
+from dynamo.storage.engine import (
+    DeleteRow,
+    Engine,
+    OnCommit,
+    Operation,
+    PutRow,
+    RemovalBatch,
+    Table,
+)
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal
@@ -103,7 +112,7 @@ class ObjectStore(ObjectReader):
         super().__init__(engine, partition_of, self._mark_suspect)
         self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES), owner)
         self.space = FreeSpace(engine)
-        self.chunks = ChunkStore(engine, self._storage_key)
+        self.chunks = ChunkStore(engine, self._storage_key, self.space)
         self.unverified = UnverifiedKeys(engine, self.is_lost)
         self._companions = [self.chunks, *companions, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
@@ -236,7 +245,11 @@ class ObjectStore(ObjectReader):
         check_encoded_key(key)
         if self._is_collected(key, incoming) or self.is_flushed(key):
             return b""
-        if self.space.is_full(len(incoming)) and death_ms(incoming) is not None:
+        if (
+            self.space.is_full(len(incoming))
+            and death_ms(incoming) is not None
+            and not self.space.is_reserve_open(self._storage_key(key))
+        ):
             # Refuse a tombstone or expiring value before the commit. A failed commit would restart
             # the grace period after which the key is collected.
             raise NoRoom("no room on the disk")
@@ -451,6 +464,8 @@ class ObjectStore(ObjectReader):
             elif (earlier := pending.get(storage_key)) is not None:
                 awaited[id(earlier[1])] = earlier[1]
         if changes:
+            if self.space.is_near and not self.has_free_space and all(map(self._removes, changes)):
+                operations = RemovalBatch(operations)
             followers: list[OnCommit] = []
             on_queued = [companion.along(changes, operations) for companion in self._companions]
             if self._lost:
@@ -462,6 +477,13 @@ class ObjectStore(ObjectReader):
                 pending[change.storage_key] = change.after, followers
                 change.before = b""  # frees the old state's memory
             awaited[id(followers)] = followers
+
+    def _removes(self, change: ObjectChange) -> bool:
+        """Whether a change leaves its key no larger, here or where its coordinator has found it."""
+        if not change.after or self.space.is_reserve_open(change.storage_key):
+            return True
+        before, after = map(decode_siblings, (change.before, change.after))
+        return content_bytes(after) <= content_bytes(before)
 
     def _ended(
         self, changes: list[ObjectChange], followers: list[OnCommit], error: StorageError | None

@@ -221,7 +221,8 @@ def test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension():
 
 
 @pytest.mark.parametrize("slice_steps", [4000, 10**6], ids=["long join", "short join"])
-def test_scrubbing_frees_siblings_that_have_emptied_each_other(monkeypatch, slice_steps):
+@pytest.mark.parametrize(("late", "left"), [("HDEL h f1", []), ("HSET h late v", ["late"])])
+def test_scrubbing_frees_what_a_sibling_has_deleted(monkeypatch, slice_steps, late, left):
     monkeypatch.setattr("dynamo.core.chunks.forest.SLICE_STEPS", slice_steps)
 
     @story()
@@ -229,12 +230,13 @@ def test_scrubbing_frees_siblings_that_have_emptied_each_other(monkeypatch, slic
         await change(world, r=1, w=1, dw=1)
         cut_off(world, ["n1"])
         await asyncio.sleep(8)
-        assert await redis(world, "n1", "DEL h") == await redis(world, "n2", "HDEL h f1") == [1]
+        assert await redis(world, "n1", "DEL h") == await redis(world, "n2", late) == [1]
         await world.calm()
         await settled(world)
         partition = world.node("n2").ring.partition_of(encode_key(KEY))
         await world.call("n2", lambda it: it.maintenance.scrubber.scrub(partition))
-        await until(lambda: not any(chunks_at(world, n) for n in world.names), within_s=90)
+        await until(lambda: {chunks_at(world, n) for n in world.names} == {len(left)}, within_s=90)
+        assert await redis(world, "n3", "HKEYS h") == [left]
 
 
 def test_eviction_counts_the_chunks_and_takes_no_more_keys_than_needed():

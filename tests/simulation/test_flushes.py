@@ -213,7 +213,7 @@ def test_full_disks_take_a_flush_and_then_writes_again():
             [reply] = await redis(world, "n1", ("SET", f"k{number}", "x" * 50_000))
             if reply != "OK":
                 break
-        assert reply.startswith("OOM")
+        assert "no free space" in reply
         assert await redis(world, "n1", "FLUSHDB") == ["OK"]
         await until(lambda: not unswept(world), within_s=5, every_s=0.1)
         assert await redis(world, "n1", ("SET", "k", "x" * 50_000)) == ["OK"]

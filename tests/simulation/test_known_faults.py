@@ -16,7 +16,6 @@ KNOWN_FAULTS = (
     (201, "linearizable", "RENAME deletes writes that it has not copied"),
     (290, "linearizable", "a restore joins two lists by position"),
     (194, "linearizable", "a restore silently skips a key that was written after a flush"),
-    (177, "space", "a full disk refuses the pops that would free it"),
 )
 
 

@@ -227,7 +227,7 @@ def test_an_expired_hash_does_not_return_with_a_node_that_was_away():
         await asyncio.sleep(0.1)
         for name in others:
             world.machines[name].disk.full = True
-        assert (await say(world, first, "HSET k seen 1")).endswith("may still take effect")
+        assert (await say(world, first, "HSET k seen 1")).startswith("ERR outcome unknown")
         await asyncio.sleep(0.1)
         world.crash(first)
         for name in others:

@@ -274,6 +274,7 @@ def test_a_write_that_fails_for_space_says_so_through_every_node(nodes):
     @story(replace(THREE, nodes=nodes))
     async def _(world):
         fill(world, *world.names)
+        await asyncio.sleep(1.5)  # the nodes find that they can free nothing
         for at in world.names:
             reply = await say(world, at, "SET k v")
             assert reply.startswith("OOM no free space on n")
@@ -292,8 +293,10 @@ def test_a_write_that_one_node_has_stored_is_not_definite_and_names_the_full_one
         await only(world, "n1", "n2")
         fill(world, "n2")
         reply = await say(world, "n1", "SET k v")
-        assert reply.startswith("OOM no free space on n2:")
-        assert reply.endswith("may still take effect")
+        assert reply.startswith("ERR outcome unknown: no free space on n2:")
+        await asyncio.sleep(1.5)
+        assert (await say(world, "n1", "SET other v")).startswith("OOM no free space on n2:")
+        assert await say(world, "n1", "GET other") is None
 
 
 # -- eviction ------------------------------------------------------------------------------------

@@ -37,12 +37,10 @@ def test_it_reaches_the_client_with_all_its_facts(definite):
 
 
 @either
-def test_a_redis_client_is_not_told_to_send_it_again(definite):
+def test_a_redis_client_gets_oom_only_if_the_command_had_no_effect(definite):
     said = str(resp.reply_to(refusal(definite)))
-    assert said.startswith(f"OOM {REASON}")
-    assert ("may still take effect" in said) is not definite
+    assert said.startswith(f"OOM {REASON}" if definite else f"ERR outcome unknown: {REASON}")
     assert "no effect" not in said
-    assert "outcome unknown" not in said
 
 
 @either

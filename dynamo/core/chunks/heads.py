@@ -7,12 +7,13 @@ ones.
 
 import struct
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from dynamo.core.chunks.chunk import ChunkId, Ref
-from dynamo.core.codec import decode_siblings, decode_value
+from dynamo.core.codec import decode_siblings, decode_value, is_tombstone, split_value
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Encoded, Siblings
 from dynamo.core.values import Value
@@ -23,6 +24,7 @@ CHUNKED: Final = "chunked"
 # The bytes that mark an encoded value as chunked, after its 4-byte length prefix.
 _TYPE_TAG: Final = b"\x99" + msgspec.msgpack.encode(CHUNKED)
 _TYPE_TAG_AT: Final = slice(4, 4 + len(_TYPE_TAG))
+_ITEM_BYTES: Final = 4  # what an encoding adds to each member
 _length_at = struct.Struct(">I").unpack_from
 
 
@@ -101,6 +103,22 @@ def chunked_bytes(state: Siblings) -> int:
 def whole_bytes(encoded: bytes) -> int:
     """About the size of encoded siblings together with their chunks."""
     return len(encoded) + (chunked_bytes(decode_siblings(encoded)) if roots_of(encoded) else 0)
+
+
+def content_bytes(state: Siblings) -> int:
+    """The size of a key's values and members, without clocks, stamps and tombstones.
+
+    Unlike the stored size, it does not grow when something is removed.
+    """
+    inline_bytes = head_bytes = 0
+    for _, value in state.dots():
+        if value[_TYPE_TAG_AT] == _TYPE_TAG:
+            sizes = (ref.size_bytes + _ITEM_BYTES * ref.count for ref in _refs_of(value))
+            head_bytes = max(head_bytes, sum(sizes))
+        with suppress(struct.error, IndexError, CodecError):
+            if not is_tombstone(value):
+                inline_bytes += _length_at(value)[0] + len(split_value(value)[1])
+    return inline_bytes + head_bytes
 
 
 def _refs_of(encoded: Encoded) -> list[Ref]:

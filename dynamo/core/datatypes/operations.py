@@ -474,6 +474,12 @@ def makes_no_members(operation: Operation) -> bool:
     return type(operation) is SetText or (type(operation) is AddInteger and not operation.path)
 
 
+def adds_no_data(operation: Operation) -> bool:
+    """Whether the operation only reads, removes, or changes an expiry."""
+    removals = Take, Delete, Remove, Trim, Pop, RemoveElements, KeepElements
+    return type(operation) in (Look, CheckVersion, Confirm, Touch, *removals)
+
+
 def has_one_winner(operation: Operation) -> bool:
     """Whether at most one of several concurrent clients may be told that this succeeded."""
     match operation:

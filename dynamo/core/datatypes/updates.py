@@ -159,11 +159,11 @@ def state_after_update(
         context = None if is_covered else context
     old_count = len(old.root.children) if old else 0
     draft = Draft(old, found.expired, dot, moment, context, found.ending)
-    # A long join is stored so that no request repeats it, and an empty one to free its chunks.
+    # A long join is stored so that no request repeats it, and any on demand, to free chunks.
     draft.is_changed = (
         len(values) > 1
         and moment.forest is not None
-        and (moment.forest.has_paused or (not (old or update.operations) and bool(roots_in(state))))
+        and (moment.forest.has_paused or (not update.operations and bool(roots_in(state))))
     )
     draft.version = partial(found.version, replaced)
     # The budget covers no join, since a client cannot make that smaller.
@@ -283,7 +283,7 @@ class _StateBefore:
             return False
         deletes = draft.has_deleted or Take() in update.operations
         if not self._values:
-            return deletes and not self.moment.is_space_short
+            return deletes
         return self._has_expired or not stamping.can_keep_base(deletes=deletes)
 
     def replacement(self, draft: Draft, seen: Context, bytes_max: int) -> Value:

@@ -32,6 +32,7 @@ from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.regions import RegionReplication
 from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.space.quorum_space import QuorumSpace
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.extensions.updates.emptied import EmptiedKeys
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder
@@ -202,7 +203,8 @@ class Assembly(Foundation, ABC):
         modes, terms, chunks = self.modes, self.terms, self.chunks
         self._member_reads = MemberReads(ctx, view, time, senders.send, chunks, forests)
         reader = Reader(ctx, view, time, senders, self._session_search, self._member_reads)
-        hooks = ExtensionHooks(view, terms, chunks)
+        self._space = QuorumSpace(view, self.stores.objects, senders.send)
+        hooks = ExtensionHooks(self._space, terms, chunks)
         writer = Writer(ctx, view, replica, senders, self._versions, hooks)
         observers = Observers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s)
         batcher = Batcher(ctx, view, time, replica, senders, reader, writer, observers)
@@ -218,7 +220,7 @@ class Assembly(Foundation, ABC):
             reader,
             Updater(ctx, view, time, replica, modes, terms, forests, self.script_runner.run),
             writer,
-            UpdateWriter(ctx, writer, forests),
+            UpdateWriter(ctx, writer, forests, self._space),
         )
         self.coordinator = DataTypeCoordinator(
             ctx, view, time, modes, batcher, writer, puts, updates, observers
@@ -285,6 +287,7 @@ class Assembly(Foundation, ABC):
             ChunkAnswers(self.replica),
             self.chunks,
             self._forests,
+            self._space,
             emptied := EmptiedKeys(ctx, view, self.coordinator),
             self._member_reads,
             self.terms,

@@ -29,7 +29,8 @@ from dynamo.errors import ChunksMissing, DynamoError, StorageError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.rows import chunk_in, row_of, row_prefix
 from dynamo.storage.chunks.walks import TrieSet, TrieWalk
-from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, Table
+from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, RemovalBatch, Table
+from dynamo.storage.free_space import FreeSpace
 
 SLICE_CHUNKS: Final = 128
 """How many chunks are stored or freed in one turn of the event loop. That takes about 4 ms."""
@@ -54,6 +55,7 @@ class ChunkBatch:
         roots: the roots of the head that it stores; None if the head does not change.
         added: the chunks that this head has and the one before had not.
         retired: chunks that may be garbage after the commit, along with their descendants.
+        is_removal: its head may use the reserve.
     """
 
     roots: Roots | None
@@ -61,6 +63,7 @@ class ChunkBatch:
     deletes: list[ChunkId] = field(default_factory=list)
     added: set[ChunkId] = field(default_factory=set)
     retired: list[ChunkId] = field(default_factory=list)
+    is_removal: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -90,6 +93,7 @@ class ChunkTable:
     """
 
     engine: Engine
+    space: FreeSpace
     cache: ChunkCache
     durable_roots: Callable[[bytes], Roots]
     sweep_later: Callable[[bytes], None]
@@ -332,7 +336,10 @@ class KeyChunks:
 
     def commit(self, batch: ChunkBatch, on_done: OnCommit) -> None:
         """Commit a batch without a head. Raises `Overloaded`."""
-        self._table.engine.commit(self.operations(batch), partial(self.ended, batch, on_done))
+        operations = self.operations(batch)
+        if self._table.space.is_reserve_open(self.storage_key):
+            operations = RemovalBatch(operations)
+        self._table.engine.commit(operations, partial(self.ended, batch, on_done))
         self.queued(batch)
 
     def queued(self, batch: ChunkBatch) -> None:
@@ -350,6 +357,9 @@ class KeyChunks:
         self._pending.remove(batch)
         if error is not None:
             self.sweep_later()
+            # Pins give way to a removal: without them, its next attempt frees what it replaces.
+            for roots in [*self.pins] if batch.is_removal else ():
+                self.unpin(roots)
         if not self._pending_heads():
             self._unconfirmed = {}
         elif error is None and batch.roots is not None:

@@ -12,7 +12,8 @@ from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkTable, KeyChunks, Roots
 from dynamo.storage.chunks.rows import row_prefix
 from dynamo.storage.companions import UNREAD, ObjectChange
-from dynamo.storage.engine import Engine, Operation, Table
+from dynamo.storage.engine import Engine, Operation, RemovalBatch, Table
+from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, unseal
 
 SWEEPS_MAX: Final = 10_000
@@ -35,7 +36,9 @@ class ChunkStore:
         exist: false until the node has its first chunk, so that most checks can be skipped.
     """
 
-    def __init__(self, engine: Engine, storage_key_of: Callable[[bytes], bytes]) -> None:
+    def __init__(
+        self, engine: Engine, storage_key_of: Callable[[bytes], bytes], space: FreeSpace
+    ) -> None:
         """Raises `StorageError` if the disk cannot be read."""
         self.engine = engine
         self.cache = ChunkCache()
@@ -45,7 +48,9 @@ class ChunkStore:
         self.has_work = asyncio.Event()
         self.exist = bool(engine.keys(Table.CHUNKS, b"", None, 1))
         self._storage_key_of = storage_key_of
-        self._table = ChunkTable(engine, self.cache, self._roots_at, self.sweep_later, self._note)
+        self._table = ChunkTable(
+            engine, space, self.cache, self._roots_at, self.sweep_later, self._note
+        )
         self._keys: WeakValueDictionary[bytes, KeyChunks] = WeakValueDictionary()
         self._queued: dict[int, _Planned] = {}  # by the id of the list of changes
         self.sweep_later(b"")  # the last process may have left garbage
@@ -114,6 +119,7 @@ class ChunkStore:
             if after or before or is_unknown or change.storage_key in self.busy:
                 chunks = self.at(change.storage_key)
                 planned.append((chunks, own := chunks.batch_for_head(before, after), is_unknown))
+                own.is_removal = isinstance(batch, RemovalBatch)
                 batch += chunks.operations(own)
         return partial(self._on_queued, id(changes), planned)
 

@@ -170,6 +170,10 @@ class LmdbEngine:
         )
 
     @property
+    def spare_bytes(self) -> int:
+        return self._lmdb.space.spare_bytes
+
+    @property
     def commit_counts(self) -> CommitCounts:
         return self._queue.counts
 

@@ -30,8 +30,9 @@ _COPIES_BYTES: Final = 2**25
 """Pages that three transactions of a checkpoint replace, before LMDB reuses the first of them."""
 
 _MAP_RESERVE_ONE_IN: Final = 16
+_MAP_RESERVE_BYTES_MIN: Final = 2**19
 _MAP_RESERVE_BYTES_MAX: Final = 2**24
-"""Data leaves 1/16 of the map free for deletions, up to this limit.
+"""Data leaves 1/16 of the map free for deletions, within these limits, and at most a quarter.
 
 The reserve file does not help when the map is full. The reserve for placements is additional.
 """
@@ -84,7 +85,8 @@ class LmdbSpace:
         self._env = env
         self._page_bytes = env.stat()["psize"]
         size_bytes = env.info()["map_size"]
-        self._map_reserve_bytes = min(size_bytes // _MAP_RESERVE_ONE_IN, _MAP_RESERVE_BYTES_MAX)
+        wanted_bytes = max(size_bytes // _MAP_RESERVE_ONE_IN, _MAP_RESERVE_BYTES_MIN)
+        self._map_reserve_bytes = min(wanted_bytes, size_bytes // 4, _MAP_RESERVE_BYTES_MAX)
         self._end_in_map = (
             size_bytes - self._map_reserve_bytes - reserve.placements_bytes(partitions)
         )
@@ -111,6 +113,12 @@ class LmdbSpace:
     def data_bytes(self) -> int:
         """How much more data fits, in unused pages and in new ones."""
         return max(self._end_of_data - self.used_bytes, 0)
+
+    @property
+    def spare_bytes(self) -> int:
+        """`data_bytes` and up to half of the reserve. On a disk, its file is the other half."""
+        half_bytes = min(self._map_reserve_bytes // 2, reserve.BYTES_MIN)
+        return max(self._end_of_data + half_bytes - self.used_bytes, 0)
 
     @property
     def _end_of_data(self) -> int:

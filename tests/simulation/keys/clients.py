@@ -154,7 +154,7 @@ class KeyClients(FeatureClients):
         elif one.outcome is Outcome.UNKNOWN and self.was_prompt(one.node, began_s, 0) == HEALTHY:
             self.broken("certain", one.node, f"{one}: {error}")
         has_reserves = "full" not in self.plan.troubles.kinds
-        if error.startswith("OOM") and has_reserves and (one.is_read or one.kind in REMOVALS):
+        if "no free space" in error and has_reserves and (one.is_read or one.kind in REMOVALS):
             self.broken("space", one.node, f"{one}: {error}")
 
     def _was_ready(self, node, since_s):

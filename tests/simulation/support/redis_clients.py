@@ -100,7 +100,7 @@ class Error(str):
     @property
     def outcome(self):
         """Of the command, by the manual's table of errors."""
-        is_unknown = self.startswith("ERR outcome unknown") or "may still take effect" in self
+        is_unknown = self.startswith("ERR outcome unknown")
         return Outcome.UNKNOWN if is_unknown else Outcome.FAILED
 
 

@@ -3,15 +3,19 @@
 That work belongs to the key and not to a request. It goes on when the client has given up. Its
 chunks go to the disk as they are made, pinned, and the next request finds the result. Updates of
 the key wait meanwhile, so that the result is still of use.
+
+On a nearly full disk the work stores nothing. It holds the chunks that it makes or lacks in memory.
 """
 
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
 from typing import Final
 
-from dynamo.core.chunks.chunk import ChunkId
-from dynamo.core.chunks.forest import Forest, Unfinished
+from dynamo.core.chunks.chunk import ChunkId, TrieChunk
+from dynamo.core.chunks.forest import ChunksInMemory, Forest, Unfinished
 from dynamo.core.metrics import Count, Metric
 from dynamo.errors import ChunksMissing, DynamoError, NotReady
 from dynamo.node.calls import checked
@@ -19,21 +23,50 @@ from dynamo.node.extensions.chunks.answers import PIN_S_MAX, PIN_S_MIN
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.part import Part
 from dynamo.node.tasks import Tasks, woken
-from dynamo.storage.chunks.key_chunks import RECEIVED_MAX
+from dynamo.storage.chunks.key_chunks import RECEIVED_MAX, SLICE_CHUNKS, KeyChunks
+from dynamo.storage.chunks.walks import TrieSet, TrieWalk
 
 _RETRY_S: Final = 0.005
 _KEPT_FACTOR: Final = 10  # a result is kept for this multiple of the time that it took
+
+HELD_BYTES_MAX: Final = 16 * 2**20
+"""With less free space than this, long work holds its chunks in memory: this many for all keys."""
+
+
+class _HeldChunks(ChunksInMemory):
+    """Chunks in memory, and behind them the stored ones of their key."""
+
+    def __init__(self, stored: KeyChunks) -> None:
+        self._stored = stored
+
+    def load(self, chunk_id: ChunkId) -> TrieChunk:
+        return super().load(chunk_id) if chunk_id in self else self._stored.load(chunk_id)
+
+    def take_slice(self, walk: TrieWalk) -> int:
+        """Hold the next chunks that the local head lacks; returns their size."""
+        own = TrieSet(self._stored.load, partial=self._stored.newest_roots())
+        walk.retry([*walk.lacking])
+        found = dict(islice(walk.not_in(own, self._stored), SLICE_CHUNKS))
+        if walk.lacking and not found:
+            raise ChunksMissing(ids=tuple(walk.lacking)[-SLICE_CHUNKS:])
+        self.update(found)
+        return sum(map(len, found.values()))
 
 
 @dataclass(slots=True)
 class _LongWork:
     """Work on one key that takes many turns of the loop, and its result.
 
-    `roots` are pinned for `kept_s` after each use. `timer` drops the result a second sooner.
+    `roots` are pinned for `kept_s` after the work. `timer` drops the result a second sooner.
     While it `is_reserved` for the request that began it, no other update may outdate the result.
+    `head` has the roots of the local copy when it began.
     """
 
     forest: Forest
+    head: Sequence[ChunkId]
+    is_in_memory: bool
+    fetched_bytes: int = 0
+    made_bytes: int = 0
     kept_s: float = PIN_S_MIN
     roots: Sequence[ChunkId] = ()
     ended: asyncio.Event = field(default_factory=asyncio.Event)
@@ -68,10 +101,11 @@ class KeyForests(Part):
         if (
             (work := self._work.get(key))
             and work.ended.is_set()
-            and tuple(work.roots) in chunks.pins
+            and (work.is_in_memory or tuple(work.roots) in chunks.pins)
         ):
             forest.progress, forest.has_paused = dict(work.forest.progress), True
             forest.searched, forest.minted = work.forest.searched, work.forest.minted
+            forest.made = dict(work.forest.made)
         return forest
 
     def for_update(self, key: bytes, refusal: str) -> Forest:
@@ -84,21 +118,25 @@ class KeyForests(Part):
         """Record that a read or update of a large collection has succeeded with `forest`.
 
         An update passes the `roots` of its new head, whose new chunks go to the chunk store. Saved
-        background work that the request has used is kept for longer.
+        background work that the request has used is kept for longer, but only while the key has
+        not changed: otherwise a repeated request would keep removed members on the disk.
         """
         if roots:
             self._hand_over(key, forest, roots)
         if forest.has_resumed and (work := self._work.get(key)) and work.ended.is_set():
             for progress in work.forest.progress.values():
                 progress.pauses = 0
-            self._keep(key, work)
+            if work.head and work.head == self._store.of(key).newest_roots():
+                self._keep(key, work)
 
     def begin(self, key: bytes, unfinished: Unfinished) -> None:
         """Continue a request's paused work in a background task, unless the key has one.
 
         Raises `Overloaded` if there are too many tasks.
         """
-        earlier, work = self._work.get(key), _LongWork(unfinished.forest)
+        earlier, head = self._work.get(key), self._store.of(key).newest_roots()
+        is_in_memory = self._store.engine.size.room_bytes < HELD_BYTES_MAX
+        work = _LongWork(unfinished.forest, head, is_in_memory)
         if not work.forest.progress or (earlier is not None and not earlier.ended.is_set()):
             return
         self._tasks.spawn(self._run(key, work, unfinished), "work on a large collection")
@@ -167,7 +205,7 @@ class KeyForests(Part):
     async def _run(self, key: bytes, work: _LongWork, unfinished: Unfinished) -> None:
         forest, began_s = unfinished.forest, self._loop.time()
         try:
-            await self._spill(key, work, forest)
+            await (self._hold_inputs if work.is_in_memory else self._spill)(key, work, forest)
             for _ in unfinished.slices:
                 took_s = self._loop.time() - began_s
                 work.kept_s = min(max(work.kept_s, _KEPT_FACTOR * took_s), PIN_S_MAX)
@@ -186,6 +224,10 @@ class KeyForests(Part):
 
     async def _spill(self, key: bytes, work: _LongWork, forest: Forest) -> None:
         """Store and pin on this node's disk the chunks that background work needs or has made."""
+        if work.is_in_memory:
+            work.made_bytes = sum(len(data) for data, _ in forest.made.values())
+            self._check_memory()
+            return
         chunks, before, roots = self._store.of(key), work.roots, forest.roots_in_progress()
         chunks.pin(roots, work.kept_s, awaits_head=False)
         await self.next_slice()
@@ -196,6 +238,21 @@ class KeyForests(Part):
         work.roots = roots
         if before != roots and tuple(before) in chunks.pins:
             chunks.unpin(tuple(before))
+
+    async def _hold_inputs(self, key: bytes, work: _LongWork, forest: Forest) -> None:
+        """Fetch into memory the chunks that background work needs and this node has not stored."""
+        forest.source = held = _HeldChunks(self._store.of(key))
+        work.roots = [root for root in forest.roots_in_progress() if root not in forest.made]
+        walk, until_s = TrieWalk(work.roots), self._loop.time() + PIN_S_MAX
+        while not walk.is_over:
+            take = partial(held.take_slice, walk)
+            work.fetched_bytes += await self._copier.read(key, work.roots, take, until_s)
+            self._check_memory()
+            await self.next_slice()
+
+    def _check_memory(self) -> None:
+        if sum(one.fetched_bytes + one.made_bytes for one in self._work.values()) > HELD_BYTES_MAX:
+            raise NotReady("it is too large for a node without free space; add space")
 
     def _hand_over(self, key: bytes, forest: Forest, roots: Sequence[ChunkId]) -> None:
         """Pass the new chunks under `roots` to the key's chunk store."""

@@ -28,7 +28,7 @@ from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.answers import PIN_S_MIN
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.collections.forests import KeyForests
+from dynamo.node.extensions.collections.forests import HELD_BYTES_MAX, KeyForests
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
@@ -139,13 +139,19 @@ class MemberReads(Part):
         if key_request.queries is None or not roots_in(key_request.state):
             return
         now_ms = time_for(values_of(key_request.state), self._time.sure_ms)
-        if ctx.me not in self._view.primaries(key_request.encoded):
+        if ctx.me not in self._view.primaries(key_request.encoded) or self._is_stuck(key_request):
             key_request.seen = await self._query_primary(key_request, key_request.queries, now_ms)
         if key_request.seen is None:
             async with AsyncExitStack() as held:
                 key_request.seen = await self._query_in_slices(
                     key_request, key_request.queries, now_ms, held
                 )
+
+    def _is_stuck(self, key_request: AnyKeyRequest) -> bool:
+        """Whether this node's copy is behind, and may have no space to catch up."""
+        store = self._chunks.store
+        is_behind = roots_in(key_request.state) != store.of(key_request.encoded).newest_roots()
+        return is_behind and store.engine.size.room_bytes < HELD_BYTES_MAX
 
     def _at_once(
         self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]

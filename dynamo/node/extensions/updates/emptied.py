@@ -1,7 +1,7 @@
-"""Frees the chunks of a large collection whose concurrent versions merge to an empty one.
+"""Frees the chunks of members that a concurrent version of their large collection has removed.
 
-After a DEL and a concurrent SREM, the key is missing for clients, so none will write it again. But
-only its chunks show that, and the collection of tombstones does not read them.
+After a DEL and a concurrent SADD, clients see one member, but a sibling still has all the others.
+They are freed when the join is stored, and no client may ever write the key again.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ WAITING_MAX: Final = 1000
 
 
 class EmptiedKeys(Part):
-    """Joins the siblings of large keys that scrubbing finds, and stores the join if it is empty."""
+    """Joins the siblings of large keys that scrubbing finds, and stores the join."""
 
     def __init__(
         self, ctx: NodeContext, view: ClusterView, coordinator: DataTypeCoordinator
@@ -58,7 +58,7 @@ class EmptiedKeys(Part):
             (request := self._coordinator.get(key, read, timeout_s=JOIN_S_MAX)).queries = ()
             request.is_counted = False
             await request
-            if request.seen is not None and request.seen.found is None:
+            if request.seen is not None:
                 # Any update stores the merged siblings. One without operations removes no
                 # concurrent write.
                 timeout_s = ctx.config.request_timeout_s

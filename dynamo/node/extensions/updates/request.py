@@ -1,5 +1,6 @@
 """The key request of an update, with what only updates need."""
 
+from collections.abc import Callable
 from operator import attrgetter
 from typing import Any, TypeVar
 
@@ -29,6 +30,8 @@ class UpdateAttempt(WriteAttempt):
         is_read_timed: `round_trip_s` allows for its own read.
         replicated_version: a stamp under which a majority has stored the state with this clock.
         pauses_left: how often its work on a large collection may still yield to the event loop.
+        check_space: called with the key's state before and after it, and the size of its new
+            chunks. Raises `OutOfSpace`.
         updated: what it made of the key; `minted_by` is None if it changed nothing.
         is_final: it has changed nothing, and a majority holds what it has found.
     """
@@ -43,6 +46,7 @@ class UpdateAttempt(WriteAttempt):
     # Set when the update is applied, on the way to SENT or `Writing`.
     is_read_timed: bool = False
     pauses_left: int = 4
+    check_space: Callable[[Siblings, Siblings, int], None] | None = None
     updated: UpdateOutcome | None = None
     minted_by: Actor | None = None
     is_final: bool = False

@@ -200,6 +200,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     def after_read(self, request: AnyUpdateRequest) -> FallbackReason | None:
         if request.known or request.change.context:
             return FallbackReason.CONTEXT
+        if self._update_writer.space.may_lack(request.encoded, request.write):
+            return FallbackReason.DISK
         try:
             settles = not request.mode.is_stamped and self._updater.may_settle(request)
         except CodecError:  # the slow path raises this error again

@@ -236,13 +236,15 @@ class Updater:
             self._require_time(request)
         if updated.has_won and share is not None:
             regions.check_conditional_writes(request.encoded)
+        is_final = updated.state is before and stamping is not None and stamping.is_agreed
+        if request.attempt.check_space is not None and not is_final:
+            made = forest.made_under(roots_in(updated.state)) if forest else {}
+            request.attempt.check_space(before, updated.state, sum(map(len, made.values())))
         if forest is not None and (forest.made or forest.has_resumed):
             self._forests.succeeded(request.encoded, forest, roots_in(updated.state))
         request.attempt.updated = updated
         request.attempt.minted_by = actor if updated.is_changed else None
-        request.attempt.is_final = (
-            updated.state is before and stamping is not None and stamping.is_agreed
-        )
+        request.attempt.is_final = is_final
         return updated.state
 
     def _generation_of(self, key: bytes) -> int:

@@ -1,26 +1,42 @@
-"""Stores and sends an update on the slow path, with the retries that large collections need.
+"""Stores and sends an update on the slow path, with retries for large collections and full disks.
 
 A put needs no such retry. It keeps or drops the heads of the own copy and adds none, so it reads
 no chunk (`KeyChunks.batch_for_head`).
 """
 
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
 from dynamo.core.chunks.forest import Unfinished
-from dynamo.core.chunks.heads import roots_in, roots_of
-from dynamo.core.codec import encode_siblings
+from dynamo.core.chunks.heads import content_bytes, roots_in, roots_of
+from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.datatypes.operations import adds_no_data
+from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Siblings
 from dynamo.core.tally import QuorumVerdict, Tally
-from dynamo.errors import ChunksMissing, DeadlineExceeded
+from dynamo.errors import ChunksMissing, DeadlineExceeded, DynamoError, OutOfSpace
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.collections.forests import KeyForests
+from dynamo.node.extensions.space.quorum_space import QuorumSpace
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.phases import Writing
 from dynamo.node.requests.writes.writer import Writer
+from dynamo.rpc.messages.space import KeySpace
+
+_SWAPPED_BYTES_MAX: Final = 2**16
+"""More new chunks than this may be stored before those that they replace are freed."""
+
+_TOMBSTONE_BYTES: Final = 2**12
 
 
 class UpdateWriter:
     """Writes the updates that have read their keys."""
 
-    def __init__(self, ctx: NodeContext, writer: Writer, forests: KeyForests) -> None:
+    def __init__(
+        self, ctx: NodeContext, writer: Writer, forests: KeyForests, space: QuorumSpace
+    ) -> None:
+        self.space = space
         self._ctx = ctx
         self._writer = writer
         self._forests = forests
@@ -30,6 +46,9 @@ class UpdateWriter:
         attempt, is_detached = request.attempt, False
         while not isinstance(request.phase, Writing):
             until_s = min(request.deadline_s, attempt.sends_until_s)
+            if self.space.may_lack(request.encoded, request.write):
+                spaces = await self.space.ask(request.encoded)
+                attempt.check_space = partial(self._check_space, request, spaces)
             await self._writer.wait_for_disk(request)
             try:
                 self._writer.store_and_send(request, is_detached=is_detached)
@@ -39,7 +58,45 @@ class UpdateWriter:
                 is_detached = await self._prepare_retry(request, obstacle, until_s)
                 if is_detached:
                     attempt.pauses_left = 0
-        await self._writer.until_met(request)
+            finally:
+                attempt.check_space = None  # breaks a reference cycle
+        await self._until_met(request)
+
+    def _check_space(
+        self,
+        request: AnyUpdateRequest,
+        spaces: Mapping[NodeId, KeySpace],
+        before: Siblings,
+        after: Siblings,
+        made_bytes: int,
+    ) -> None:
+        size_bytes, is_removal = content_bytes(after), _is_removal(request, before, after)
+        if is_removal and before.is_empty and not after.is_empty:
+            size_bytes = _TOMBSTONE_BYTES
+        elif made_bytes > _SWAPPED_BYTES_MAX:
+            size_bytes = max(size_bytes, content_bytes(before) + made_bytes)
+        self.space.check(request.encoded, request.write, spaces, size_bytes, is_removal=is_removal)
+
+    async def _until_met(self, request: AnyUpdateRequest) -> None:
+        """Wait for the quorum. A removal that did not fit is sent again, into the reserves."""
+        attempt, writer = request.attempt, self._writer
+        try:
+            await writer.until_met(request)
+            return
+        except OutOfSpace as error:
+            if not _is_removal(request, request.state, decode_siblings(attempt.written)):
+                if not error.acks:  # the next update builds on it only if a replica has it
+                    writer.versions.forget(request.encoded)
+                raise
+            await self.space.open_reserves(request.encoded)
+            if self._ctx.loop.time() >= min(request.deadline_s, attempt.sends_until_s):
+                raise
+        try:
+            writer.start(request, writer.new_write(request, writer.route_of(request)), None)
+            await writer.until_met(request)
+        except DynamoError as error:
+            error.definite = False  # a node may have stored it the first time
+            raise
 
     async def _prepare_retry(
         self, request: AnyUpdateRequest, obstacle: ChunksMissing | Unfinished, until_s: float
@@ -70,7 +127,7 @@ class UpdateWriter:
         attempt.written, attempt.minted_by = encode_siblings(found), None
         write = self._writer.new_write(request, self._writer.route_of(request))
         self._writer.start(request, write, None)
-        await self._writer.until_met(request)
+        await self._until_met(request)
         attempt.replicated_version = attempt.write_condition, found.clock()
 
     def _can_spare_own_copy(self, request: AnyUpdateRequest) -> bool:
@@ -81,3 +138,9 @@ class UpdateWriter:
         ]
         tally = Tally(request.write, others, route.preference.sets, route.preference.machines)
         return tally.verdict is not QuorumVerdict.LOST
+
+
+def _is_removal(request: AnyUpdateRequest, before: Siblings, after: Siblings) -> bool:
+    """A join of siblings may be larger than each, so the operations count besides the sizes."""
+    is_no_larger = content_bytes(after) <= content_bytes(before)
+    return is_no_larger or all(map(adds_no_data, request.change.operations))

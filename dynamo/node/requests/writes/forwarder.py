@@ -20,6 +20,7 @@ from dynamo.errors import (
     DynamoError,
     NotReady,
     OutcomeUnknown,
+    OutOfSpace,
     Overloaded,
     PeerError,
     PlacementAhead,
@@ -107,6 +108,8 @@ class WriteForwarder:
                 is_done = await self.forward_to_any(request, nodes, route.epoch)
             except PlacementPassed:  # nothing was stored
                 await self._senders.epochs.catch_up(route, request.deadline_s)
+            except OutOfSpace:
+                raise
             except QuorumError as error:
                 # this node may reach more replicas
                 if error.definite and route.is_coordinator(ctx.me):
@@ -144,7 +147,7 @@ class WriteForwarder:
                     raise
                 overloaded = error
             except QuorumError as error:
-                if not error.definite:
+                if not error.definite or isinstance(error, OutOfSpace):
                     raise
                 too_few = error
         if refused := overloaded or too_few:

@@ -24,7 +24,7 @@ refused.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from copy import copy
 from functools import partial
 from typing import Protocol
@@ -63,11 +63,7 @@ ASKED_AGAIN_MAX = 4
 
 _CATCH_UP_POLL_S = 0.02
 
-_NO_SPACE: Mapping[type[StorageError], str] = {
-    NoRoom: "no free space on {}: delete keys, set eviction for a cache, or add space"
-    " (nodes, disk, or map_bytes_max if set)",
-    HintsFull: "no free space for hints on {}: start the missing nodes, or raise hints_bytes_max",
-}
+_HINTS_FULL = "no free space for hints on {}: start the missing nodes, or raise hints_bytes_max"
 
 
 class WriteHooks(Protocol):
@@ -75,6 +71,9 @@ class WriteHooks(Protocol):
 
     def frees_space(self, key: bytes) -> bool:
         """Whether a node that had no space for this key frees some when it is asked again."""
+
+    def on_full(self, node: NodeId) -> None:
+        """Note that a node had no space for a write."""
 
     def is_catching_up(self, node: NodeId, key: bytes, refusal: DynamoError) -> bool:
         """Whether a primary has refused for lack of data that is now on its way there."""
@@ -181,7 +180,7 @@ class Write:
             if self._tally.verdict is QuorumVerdict.LOST:
                 refusal = _too_few_nodes(self._tally)
                 refusal.reason = f"{me}: {error}"
-                raise _with_cause(refusal, {me: error}) from error
+                raise self._with_cause(refusal, {me: error}) from error
 
     def start(self, state: bytes, *, stored_by: NodeId | None, condition: bytes = b"") -> None:
         """Ask all nodes except `stored_by`, which stores the write itself and calls `on_reply`."""
@@ -249,6 +248,8 @@ class Write:
             return
         else:
             self._is_definite &= reply.definite
+            if type(reply) is NoRoom:
+                self._hooks.on_full(node)
             if isinstance(reply, BadRequest):  # a stand-in would refuse it too
                 self._bad_request = copy(reply)  # a batch's writes may share one error
             else:
@@ -311,7 +312,19 @@ class Write:
             return self._error_if_lost
         what, needed, got = tally.shortfall()
         error = QuorumError(what, needed=needed, got=got, definite=definite, acks=self.acks)
-        return _with_cause(error, {node: reply for node, (reply, _) in self._replies.items()})
+        return self._with_cause(error, {node: reply for node, (reply, _) in self._replies.items()})
+
+    def _with_cause(self, error: QuorumError, replies: Mapping[NodeId, object]) -> QuorumError:
+        """Turn the error into `OutOfSpace` if any node had no free space.
+
+        One such node is enough, because a write fails as soon as its quorum cannot be met.
+        """
+        causes = []
+        if full := [node for node, reply in replies.items() if type(reply) is NoRoom]:
+            causes.append(no_space_on(full, evicts=self._hooks.frees_space(self._key)))
+        if full := [node for node, reply in replies.items() if type(reply) is HintsFull]:
+            causes.append(_HINTS_FULL.format(", ".join(sorted(full))))
+        return out_of_space(error, "; ".join(causes)) if causes else error
 
     def _cover_failure(self, primary: NodeId, failed: NodeId, error: DynamoError) -> None:
         """After `failed` failed, send the write to a stand-in for `primary` or keep a hint here."""
@@ -391,17 +404,14 @@ def _too_few_nodes(tally: Tally) -> QuorumError:
     return QuorumError(what, needed=needed, got=got, definite=True)
 
 
-def _with_cause(error: QuorumError, replies: Mapping[NodeId, object]) -> QuorumError:
-    """Turn the error into `OutOfSpace` if any node had no free space.
-
-    One such node is enough, because a write fails as soon as its quorum cannot be met.
-    """
-    causes = [
-        said.format(", ".join(nodes))
-        for kind, said in _NO_SPACE.items()
-        if (nodes := sorted(node for node, reply in replies.items() if isinstance(reply, kind)))
-    ]
-    return out_of_space(error, "; ".join(causes)) if causes else error
+def no_space_on(nodes: Iterable[NodeId], *, evicts: bool) -> str:
+    """Cause and remedies of a write that did not fit, in a bucket that `evicts` keys or not."""
+    remedy = "let more keys be evicted (TTLs, or allkeys-random)"
+    return (
+        f"no free space on {', '.join(sorted(nodes))}: delete keys,"
+        f" {remedy if evicts else 'set eviction for a cache'},"
+        " or add space (nodes, disk, or map_bytes_max if set)"
+    )
 
 
 def _ignore(_node: NodeId, _reply: Done | DynamoError) -> None:

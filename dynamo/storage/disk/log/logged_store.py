@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dynamo.errors import CommitFailed, NoRoom, StorageError
-from dynamo.storage.commits import added_bytes
+from dynamo.storage.commits import may_use_reserve
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.lmdb_store import Changes, CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log.checkpoint import Checkpoint, drain
@@ -185,6 +185,8 @@ class LoggedStore:
             return None
         reserve.release(self._path)
         try:
+            for _ in range(2):  # LMDB reuses a freed page only after further transactions
+                self._store.write({}, self._store.position)
             self._store.write(changes)
         except NoRoom as error:
             return error
@@ -207,7 +209,7 @@ class LoggedStore:
         return errors
 
     def _adds_data(self, batch: Batch) -> bool:
-        return added_bytes(batch, self.overlay.get) > 0
+        return not may_use_reserve(batch, self.overlay.get, self._store.space.spare_bytes)
 
     # -- checkpoints -----------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ import pytest
 from dynamo.errors import CommitFailed, ConfigError, StartupError, StorageError
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.engine import DeleteRow, PutRow, Table
+from dynamo.storage.engine import DeleteRow, PutRow, RemovalBatch, Table
 from tests.unit.storage.engines import NO_LOG, committed, files_of_at_most, writes_cut_short
 
 OBJECTS = Table.OBJECTS
@@ -243,6 +243,19 @@ async def test_a_full_store_takes_votes_and_placements_again_and_again(tmp_path)
             )
         assert await committed(engine, PutRow(OBJECTS, b"more", bytes(5000))) is not None
     assert engine.size.room_bytes == 0
+    await engine.close()
+
+
+async def test_removals_may_add_to_a_full_store_but_leave_space_for_votes(tmp_path):
+    engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
+    await filled(engine)
+    errors = asyncio.Queue()
+    for number in range(100):
+        engine.commit(
+            RemovalBatch([PutRow(OBJECTS, b"r%d" % number, bytes(8000))]), errors.put_nowait
+        )
+    assert 20 < [await errors.get() for _ in range(100)].count(None) < 40
+    assert await committed(engine, PutRow(Table.META, b"votes", bytes(20_000))) is None
     await engine.close()
 
 

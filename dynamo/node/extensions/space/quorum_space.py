@@ -1,0 +1,137 @@
+"""Begins an update only if a quorum has space for it, and lets removals use the reserves.
+
+Replicas do not fill up together. Say that A stores a push which B and C refuse. The next pop builds
+on that push, so it makes the list larger at B and C. If they refused it too, its job would be lost.
+
+1. Once too many primaries have refused a write, or its own disk is nearly full, a coordinator asks
+   them for their space before each update. It refuses what a quorum cannot store, without effect.
+   So A gets ahead only by the writes that were under way.
+2. If a removal misses its quorum for lack of space, the coordinator opens the replicas' reserves
+   for its key, and sends it again. So B and C catch up with A.
+
+Sizes are estimates, and reserve nothing. A wrong one costs an error, and never a stored write.
+Below level 5, a coordinator knows only its own space.
+"""
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import Final
+
+from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.chunks.heads import content_bytes
+from dynamo.core.codec import decode_siblings
+from dynamo.core.ids import NodeId, check_encoded_key, decode_key
+from dynamo.core.quorum import WriteQuorum
+from dynamo.core.tally import QuorumVerdict, Tally
+from dynamo.errors import QuorumError, StorageError, out_of_space
+from dynamo.node.calls import DONE, Send, call_all
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.requests.writes.write import no_space_on
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.space import KeySpace, OpenReserve, ReadSpace
+from dynamo.storage.objects import ObjectStore
+
+ASK_S_MAX: Final = 0.5
+
+
+class QuorumSpace(Part):
+    """Both sides of the questions about free space. Keys are encoded.
+
+    Attributes:
+        full: the nodes that have refused a write for lack of space, and may still lack it.
+    """
+
+    def __init__(self, view: ClusterView, objects: ObjectStore, send: Send) -> None:
+        self.full: set[NodeId] = set()
+        self._view = view
+        self._objects = objects
+        self._space = objects.space
+        self._send = send
+
+    def handlers(self) -> Handlers:
+        return {ReadSpace: answered_by(self._measure), OpenReserve: answered_by(self._open)}
+
+    def evicts(self, key: bytes) -> bool:
+        """Whether the bucket of a key has eviction."""
+        properties = self._view.properties.of(decode_key(key)[:2])
+        return properties is not None and properties.eviction is not Eviction.NONE
+
+    # -- the coordinator -------------------------------------------------------------------------
+
+    def may_lack(self, key: bytes, quorum: WriteQuorum) -> bool:
+        """Whether an update has to `ask` first."""
+        if self._space.is_low and not self._objects.has_free_space:
+            return True
+        return bool(self.full) and self._refusal(key, quorum, self.full) is not None
+
+    async def ask(self, key: bytes) -> dict[NodeId, KeySpace]:
+        """The space of this node, and of the primaries that answer."""
+        replies = await self._ask_others(request := ReadSpace(key))
+        spaces = {node: one for node, one in replies.items() if isinstance(one, KeySpace)}
+        with suppress(StorageError):  # the update can do without the own copy
+            spaces[self._view.me] = self._measure(request)
+        self.full -= {node for node, one in spaces.items() if not one.is_short}
+        return spaces
+
+    def check(
+        self,
+        key: bytes,
+        quorum: WriteQuorum,
+        spaces: Mapping[NodeId, KeySpace],
+        size_bytes: int,
+        *,
+        is_removal: bool,
+    ) -> None:
+        """Raise a definite `OutOfSpace` unless a quorum can hold the key at this size."""
+        full = [
+            node
+            for node, one in spaces.items()
+            if one.free_bytes is not None
+            and size_bytes - one.held_bytes > (one.spare_bytes if is_removal else one.free_bytes)
+        ]
+        self.full.update(full)
+        if full and (refusal := self._refusal(key, quorum, full)):
+            raise out_of_space(refusal, no_space_on(full, evicts=self.evicts(key)))
+
+    async def open_reserves(self, key: bytes) -> None:
+        """Let the primaries use their reserves for the removal that follows."""
+        self._open(request := OpenReserve(key))
+        await self._ask_others(request)
+
+    async def _ask_others(self, request: ReadSpace | OpenReserve) -> Mapping[NodeId, object]:
+        view = self._view
+        nodes = view.primaries(request.key) if view.level >= request.level else ()
+        asked = {node: request for node in nodes if node != view.me and node in view.reachable}
+        return await call_all(self._send, asked, ASK_S_MAX)
+
+    def _refusal(
+        self, key: bytes, quorum: WriteQuorum, full: Collection[NodeId]
+    ) -> QuorumError | None:
+        """The error of a write that cannot do without the `full` nodes."""
+        route = self._view.route(key, quorum.n, sloppy=quorum.sloppy)
+        if quorum.sloppy and route.preference.stand_ins and not quorum.pw:
+            return None
+        slots = [slot for slot in route.slots if slot.node not in full]
+        tally = Tally(quorum, slots, route.preference.sets, route.preference.machines)
+        if tally.verdict is not QuorumVerdict.LOST:
+            return None
+        what, needed, got = tally.shortfall(before_sending=True)
+        return QuorumError(what, needed=needed, got=got, definite=True)
+
+    # -- the replica -----------------------------------------------------------------------------
+
+    def _measure(self, request: ReadSpace) -> KeySpace:
+        check_encoded_key(key := request.key)
+        objects, space = self._objects, self._space
+        held_bytes = objects.fetcher.size_bytes(key) or content_bytes(
+            decode_siblings(objects.get(key) or b"")
+        )
+        free_bytes, spare_bytes = space.for_content()
+        is_freeing = not space.has_given_up and (space.is_short or self.evicts(key))
+        return KeySpace(held_bytes, None if is_freeing else free_bytes, spare_bytes, space.is_short)
+
+    def _open(self, request: OpenReserve) -> Done:
+        check_encoded_key(request.key)
+        self._space.open_reserve(*self._objects.storage_keys_of([request.key]))
+        return DONE
