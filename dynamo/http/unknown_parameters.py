@@ -17,7 +17,10 @@ _CACHED_CHARS_MAX: Final = 128
 
 _KNOWN: Final = frozenset(name for name, said in PARAMETERS.items() if said["in"] == "query")
 _FLAGS: Final = frozenset(
-    name for name in _KNOWN if PARAMETERS[name]["schema"].get("enum", [])[:2] == ["true", "false"]
+    name
+    for name in _KNOWN
+    if isinstance(schema := PARAMETERS[name]["schema"], dict)
+    and schema.get("enum", [])[:2] == ["true", "false"]
 )
 
 
