@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterable
 from contextvars import Context
 from functools import partial
 
+from chaos.simulation.links import PACKET_BYTES, Cut, Link
+from chaos.simulation.loop import VirtualLoop
+from chaos.simulation.process import Process
+from chaos.simulation.trace import Trace
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ProtocolFactory
-from tests.simulation.support.links import PACKET_BYTES, Cut, Link
-from tests.simulation.support.loop import VirtualLoop
-from tests.simulation.support.process import Process
-from tests.simulation.support.trace import Trace
 
 # What the kernels of both sides hold; a transport's own buffer begins behind it.
 KERNEL_BYTES_MAX = 256 * 1024

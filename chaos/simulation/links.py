@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextvars import Context
 from dataclasses import dataclass
 
-from tests.simulation.support.loop import VirtualLoop
+from chaos.simulation.loop import VirtualLoop
 
 PACKET_BYTES = 16 * 1024
 

@@ -20,14 +20,14 @@ from contextvars import Context
 from itertools import count
 from typing import Any, NoReturn, TypeVar, TypeVarTuple, Unpack
 
-from tests.simulation.support.process import (
+from chaos.simulation.process import (
     NumberedFuture,
     NumberedTask,
     Process,
     process_in,
     process_of,
 )
-from tests.simulation.support.seal import Seal, sealed
+from chaos.simulation.seal import Seal, sealed
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

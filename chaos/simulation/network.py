@@ -14,13 +14,13 @@ import math
 import random
 from collections.abc import Container, Iterable, Iterator
 
+from chaos.simulation.connection import End, Host, Pipe
+from chaos.simulation.links import Bottleneck, Cut, Link, Weather
+from chaos.simulation.loop import VirtualLoop
+from chaos.simulation.process import Process
+from chaos.simulation.trace import Trace
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory
-from tests.simulation.support.connection import End, Host, Pipe
-from tests.simulation.support.links import Bottleneck, Cut, Link, Weather
-from tests.simulation.support.loop import VirtualLoop
-from tests.simulation.support.process import Process
-from tests.simulation.support.trace import Trace
 
 # Linux sends the first packet of a connection this long (six times in fact) before it gives up.
 DIAL_S_MAX = 127.0

@@ -9,10 +9,10 @@ at the very end, when the trace is closed, so that Python can tidy up.
 import asyncio
 from collections.abc import Coroutine
 from contextvars import Context, ContextVar, copy_context
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 if TYPE_CHECKING:
-    from tests.simulation.support.loop import VirtualLoop
+    from chaos.simulation.loop import VirtualLoop
 
 T = TypeVar("T")
 
@@ -121,7 +121,9 @@ class NumberedTask(asyncio.Task[Any]):
     number: int
     process: Process | None
 
-    def __new__(cls, *_: Any, loop: "VirtualLoop", context: Context | None, **__: Any) -> Any:
+    def __new__(
+        cls, *_: object, loop: "VirtualLoop", context: Context | None, **__: object
+    ) -> Self:
         task = super().__new__(cls)
         task.number = loop.next_number()
         task.process = process_in(context)

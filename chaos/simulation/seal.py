@@ -70,7 +70,7 @@ class Seal:
     def guard(self, what: str, original: Callable[..., Any]) -> Callable[..., Any]:
         """`original` for other threads and trusted callers, an error for everybody else."""
 
-        def guarded(*args: Any, **options: Any) -> Any:
+        def guarded(*args: object, **options: object) -> object:
             if threading.get_ident() != self._thread or _package(_asker()) in _TRUSTED:
                 return original(*args, **options)
             raise self.refuse(what)
@@ -80,7 +80,7 @@ class Seal:
     def guard_unseeded(self, original: Callable[..., Any]) -> Callable[..., Any]:
         """`Random.seed` that refuses to seed itself from the operating system."""
 
-        def guarded(rng: random.Random, a: Any = None, version: int = 2) -> Any:
+        def guarded(rng: random.Random, a: object = None, version: int = 2) -> object:
             if a is not None:
                 return original(rng, a, version)
             return self.guard("random.Random() without a seed", original)(rng)
@@ -90,7 +90,7 @@ class Seal:
 
 @contextmanager
 def sealed() -> Iterator[Seal]:
-    """Close the doors to the real world for this thread; they open again afterwards."""
+    """Make the functions that reach the real world raise in this thread, until the block ends."""
     seal = Seal()
     with ExitStack() as undo:
 
@@ -98,13 +98,13 @@ def sealed() -> Iterator[Seal]:
             undo.callback(setattr, owner, name, getattr(owner, name))
             setattr(owner, name, replacement)
 
-        for owner, name, what in _doors():
+        for owner, name, what in _exits():
             replace(owner, name, seal.guard(what, getattr(owner, name)))
         replace(random.Random, "seed", seal.guard_unseeded(random.Random.seed))
         yield seal
 
 
-def _doors() -> Iterator[tuple[object, str, str]]:
+def _exits() -> Iterator[tuple[object, str, str]]:
     for name in _CLOCK_NAMES:
         yield time, name, f"time.{name}"
     # The module's functions are methods of one hidden generator that anybody may have moved.

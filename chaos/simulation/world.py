@@ -21,6 +21,11 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from chaos.simulation.links import Weather
+from chaos.simulation.loop import VirtualLoop
+from chaos.simulation.network import Network
+from chaos.simulation.process import Process, ProcessDied
+from chaos.simulation.trace import Trace
 from dynamo.api.api import Api
 from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.backups import Backup
@@ -38,12 +43,6 @@ from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.engine import Table
 from dynamo.storage.level_lock import MemoryLevelLock
 from dynamo.storage.memory_engine import Disk, MemoryEngine
-from tests.simulation.support.links import Weather
-from tests.simulation.support.loop import VirtualLoop
-from tests.simulation.support.network import Network
-from tests.simulation.support.process import Process, ProcessDied
-from tests.simulation.support.service import Service
-from tests.simulation.support.trace import Trace
 
 T = TypeVar("T")
 
@@ -184,7 +183,6 @@ class World:
         machines: by name, in order.
         network: cuts and heals links.
         trace: what happened.
-        service: what clients were promised an answer to, and whether they got one.
         counts: what nodes that died had counted.
         cluster: the settings in common that a node finds when it starts.
         slept_s: how long all machines were suspended together. The loop's clock has not counted it.
@@ -198,17 +196,16 @@ class World:
         """`beside` is another cluster, whose network and trace this one shares."""
         self.loop = loop
         self.options = options
-        self.trace = beside.trace if beside else Trace(loop.time, keep_all=options.keep_all)
+        self.trace: Trace = beside.trace if beside else Trace(loop.time, keep_all=options.keep_all)
         names = (NodeId(f"{options.prefix}{i + 1}") for i in range(options.nodes))
         self.machines = {name: Machine(name) for name in names}
         self.region_wire: Callable[[Wire], RegionWire] = PlainRegionWire
         self._seed = seed
-        self.network = (
+        self.network: Network = (
             beside.network
             if beside
             else Network(loop, self.rng("network"), options.weather, self.trace)
         )
-        self.service = Service(self)
         self.counts: Counter[str] = Counter()
         self.placements: dict[tuple[int, int], set[Fact]] = {}
         self.slept_s = 0.0
@@ -299,6 +296,7 @@ class World:
             process.spawn(self._serve(machine))
 
     def _note_placement(self, machine: Machine) -> None:
+        assert machine.node is not None
         placement = machine.node.view.placement
         known = self.placements.setdefault((placement.born_ms, placement.epoch), set())
         if placement.to_fact() not in known:
@@ -372,7 +370,7 @@ class World:
         await self.call(name, lambda node: node.stop())
         self.crash(name)
 
-    def add_machine(self, **settings: Any) -> NodeId:
+    def add_machine(self, **settings: object) -> NodeId:
         """A further machine, whose seeds are all others; returns its name."""
         machine = Machine(NodeId(f"{self.options.prefix}{len(self.machines) + 1}"))
         machine.seeds = {name: name for name in self.names}
@@ -487,6 +485,7 @@ class World:
         seeds = machine.seeds or {name: name for name in [*self.machines][: self.options.seeds]}
         shared = self.options.shared
         number = [*self.machines].index(machine.node_id) if shared else 0
+        own: dict[str, Any] = {"machine": f"m{number % shared + 1}" if shared else ""}
         return replace(
             self.options.settings,
             node_id=machine.node_id,
@@ -495,7 +494,7 @@ class World:
             rpc_host=machine.name,
             rpc_port=RPC_PORT,
             seeds=tuple(Seed(node, Address(host, RPC_PORT)) for node, host in seeds.items()),
-            **{"machine": f"m{number % shared + 1}" if shared else ""} | machine.settings,
+            **own | machine.settings,
         )
 
     # -- asking nodes ------------------------------------------------------------------------------
@@ -519,6 +518,8 @@ class World:
     async def ask(self, name: str, request: Callable[[Api], Coroutine[Any, Any, T]]) -> T:
         """Like `call`, through the interface that the front ends use."""
         api = self.machines[NodeId(name)].api
+        if api is None:
+            raise ProcessDied(name)
         return await self.call(name, lambda _node: request(api))
 
     def node(self, name: str) -> Node:
@@ -558,8 +559,7 @@ class World:
         return found + self.unsettled()
 
     def unsettled(self) -> list[str]:
-        """Nodes that wait to be taken in, and moves that have not ended, unless they wait for a
-        node that does not run."""
+        """Unfinished joins and moves, unless they wait for a node that does not run."""
         found = []
         running = {node.view.me for node in self.running()}
         for node in self.running():

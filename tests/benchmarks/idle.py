@@ -10,11 +10,11 @@ import sys
 from collections import Counter
 from dataclasses import replace
 
+from chaos.simulation.world import Options
 from dynamo.rpc.caller import OutgoingConnection
 from tests.benchmarks.figures import tell
 from tests.planted.replacing import replaced
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 
 def requests_at_rest(nodes, *, settle_s=20, for_s=20):

@@ -33,6 +33,7 @@ from pathlib import Path
 from random import Random
 from statistics import quantiles
 
+from chaos.simulation.loop import simulate
 from dynamo.bench.report import interpreter
 from dynamo.client.client import Client
 from dynamo.config import ClusterConfig, NodeConfig
@@ -47,7 +48,6 @@ from dynamo.node.tasks import Tasks
 from dynamo.settings import Settings
 from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import eventually, free_base_port
-from tests.simulation.support.loop import simulate
 
 SHARE_OF_FOURTH = 3 / 4
 FOREGROUND_KEYS = 1000

@@ -12,12 +12,12 @@ import itertools
 import sys
 from collections import Counter
 
+from chaos.simulation.world import Options
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
 from tests.simulation.support.nemesis import LINKS, Nemesis, Troubles
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.visitors import LONG_S, Visitors, Visits
-from tests.simulation.support.world import Options
 
 OPTIONS = Options(
     nodes=5, clocks_ms=5000, cluster=ClusterConfig(bucket_types={"siblings": {"allow_mult": True}})

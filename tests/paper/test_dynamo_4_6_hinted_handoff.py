@@ -11,6 +11,8 @@ from typing import NamedTuple
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, World, until
 from dynamo.config import NodeConfig
 from dynamo.core.cluster.ring import ring_of
 from dynamo.core.ids import NodeId, encode_key
@@ -19,9 +21,7 @@ from dynamo.errors import QuorumError
 from dynamo.storage.engine import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, hints, holders
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 from tests.unit.core.moves.clusters import born
 
 pytestmark = pytest.mark.simulation

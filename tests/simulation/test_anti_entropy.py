@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from chaos.simulation.links import Cut, Weather
+from chaos.simulation.world import Options, World, until
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import Actor, Bucket, Key, NodeId, encode_key
@@ -21,9 +23,7 @@ from dynamo.node.sync import orphans
 from dynamo.storage.engine import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
-from tests.simulation.support.links import Cut, Weather
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

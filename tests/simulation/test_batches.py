@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options
 from dynamo.api import objects
 from dynamo.api.objects import ObjectPut
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
@@ -17,7 +18,6 @@ from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge, QuorumEr
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, holders, primaries
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

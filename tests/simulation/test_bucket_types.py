@@ -7,16 +7,16 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut, Weather
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import Options, World, until
 from dynamo.core.cluster.facts import encode_fact
 from dynamo.core.ids import Address, Bucket, NodeId
 from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown
 from dynamo.node.node import Node
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.membership import ConfirmType, TypeHeld
-from tests.simulation.support.links import Cut, Weather
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

@@ -8,6 +8,8 @@ from itertools import count
 import pytest
 from msgspec.structs import replace as replace_fields
 
+from chaos.simulation.links import Weather
+from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.datatypes import updates
@@ -23,12 +25,10 @@ from tests.planted import chunk_storage_bugs as bugs
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.chunks import ALL, lasting_wrong_chunks, small_chunks
 from tests.simulation.support.copies import holders, misplaced, primaries, unsettled
-from tests.simulation.support.links import Weather
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.restoring import dumped, restored
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 from tests.simulation.test_promises import cut_off
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]

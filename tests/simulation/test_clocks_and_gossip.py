@@ -5,12 +5,12 @@ from itertools import product
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
@@ -14,7 +15,6 @@ from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.plans import draw
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.trial import follow
-from tests.simulation.support.world import Options
 from tests.unit.storage.samples import objects_read_on_loop
 
 pytestmark = pytest.mark.simulation

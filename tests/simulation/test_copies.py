@@ -5,13 +5,13 @@ from collections.abc import Iterable
 
 import pytest
 
+from chaos.simulation.world import Options, World, until
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.storage.disk.lineage import detached_lineage
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, until
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.codec import decode_siblings, is_of_level_2
@@ -20,9 +22,7 @@ from tests.planted.replacing import replaced
 from tests.simulation.support.asking import delete, get, key_of, put
 from tests.simulation.support.copies import held, holders, primaries, unsettled
 from tests.simulation.support.datatypes import update, value_in
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

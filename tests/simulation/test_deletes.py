@@ -8,6 +8,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut, Weather
+from chaos.simulation.world import Options, World, unhurried, until
 from dynamo.config import ClusterConfig
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -17,9 +19,7 @@ from dynamo.storage.engine import Table
 from tests.search import sized
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, holders, primaries
-from tests.simulation.support.links import Cut, Weather
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, unhurried, until
 
 pytestmark = pytest.mark.simulation
 

@@ -4,18 +4,18 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.links import Weather
+from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.config import ClusterConfig
 from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import WriteQuorum
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
-from tests.simulation.support.links import Weather
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

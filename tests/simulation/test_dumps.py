@@ -7,6 +7,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.codec import decode_siblings
@@ -24,11 +26,9 @@ from dynamo.storage.records import partition_prefix, storage_key_of
 from tests.search import sized
 from tests.simulation.support.asking import content, delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries, unsettled
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.restoring import dumped, prepared, restored
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

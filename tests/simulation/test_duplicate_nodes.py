@@ -4,13 +4,13 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import RPC_PORT, Options, World, until
 from dynamo.core.ids import Address, NodeId
 from dynamo.node.placement.move_driver import MoveDriver
 from tests.search import sized
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
-from tests.simulation.support.world import RPC_PORT, Options, World, until
 
 pytestmark = pytest.mark.simulation
 

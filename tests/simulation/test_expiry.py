@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import encode_key
@@ -16,7 +17,6 @@ from tests.planted import expiry_bugs
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

@@ -6,6 +6,8 @@ from itertools import combinations
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.dumps.contents import Selection
@@ -30,13 +32,11 @@ from tests.simulation.outages.trial import follow
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support import trial
 from tests.simulation.support.copies import unswept
-from tests.simulation.support.links import Cut
 from tests.simulation.support.nemesis import LINKS, Troubles
 from tests.simulation.support.plans import draw_for
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.trial import BAD_DISK_ERRORS
-from tests.simulation.support.world import Options, until
 from tests.simulation.test_dumps import dumped, restored, states_in
 
 pytestmark = pytest.mark.simulation

@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.world import Options, unhurried, until
 from dynamo.core.ids import Bucket, Key, encode_key
 from tests.simulation import swarm
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, unhurried, until
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 

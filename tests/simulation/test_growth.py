@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, World, until
 from dynamo.api.api import Api
 from dynamo.config import NodeConfig
 from dynamo.core.cluster.placement import decode_placement
@@ -26,11 +28,9 @@ from dynamo.node.placement import move_driver
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
 from tests.simulation.support.history import History
-from tests.simulation.support.links import Cut
 from tests.simulation.support.reshaping import STAGES, changed, left_behind
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.workload import Client, Mix
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

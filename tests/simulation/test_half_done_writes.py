@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
+from chaos.simulation.world import Options
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -16,7 +17,6 @@ from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

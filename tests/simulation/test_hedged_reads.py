@@ -5,6 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Weather
+from chaos.simulation.world import Options
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.ids import encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -13,9 +15,7 @@ from dynamo.core.values import Value
 from dynamo.node.calls import committed
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
-from tests.simulation.support.links import Weather
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, World, until
 from dynamo.api.api import Api
 from dynamo.config import NodeConfig
 from dynamo.core.codec import decode_siblings
@@ -27,9 +29,7 @@ from tests.simulation.support.copies import (
     tombstones,
     wrong_ledgers,
 )
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

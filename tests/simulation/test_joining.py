@@ -5,6 +5,9 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import Options, World, until
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.property_registry import REGISTRY_BYTES_MAX
 from dynamo.core.cluster.facts import PIECE_BYTES_MAX, Fact, encode_fact
@@ -20,11 +23,8 @@ from dynamo.rpc.messages.membership import GossipExchange, GossipFacts
 from dynamo.storage.memory_engine import Fault
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints
-from tests.simulation.support.links import Cut
 from tests.simulation.support.nemesis import Nemesis, Troubles
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

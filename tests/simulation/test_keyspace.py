@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.world import Options
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

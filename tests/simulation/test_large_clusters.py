@@ -4,13 +4,13 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from tests.search import sized
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

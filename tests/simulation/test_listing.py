@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, World, until
 from dynamo.config import NodeConfig
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, NodeId, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -17,9 +19,7 @@ from dynamo.storage.engine import Table
 from dynamo.storage.records import storage_key_of
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, primaries, unsettled
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

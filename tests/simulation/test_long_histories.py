@@ -10,6 +10,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options, World, until
 from dynamo.config import ClusterConfig
 from dynamo.core import siblings
 from dynamo.core.ids import NodeId
@@ -18,7 +19,6 @@ from dynamo.core.siblings import Context, Heads
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries, unsettled
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.chunks import forest
 from dynamo.core.datatypes.members import rewrite
@@ -12,7 +13,6 @@ from dynamo.node.extensions.chunks import copier
 from dynamo.resp.commands.command import TIMEOUT_S
 from tests.simulation.support.chunks import wrong_chunks
 from tests.simulation.support.redis_clients import redis
-from tests.simulation.support.world import Options, until
 from tests.simulation.test_promises import cut_off, say, story
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]

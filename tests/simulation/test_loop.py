@@ -17,9 +17,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.simulation.support.loop import SimulationStuck, VirtualLoop, simulate
-from tests.simulation.support.process import Process, ProcessDied
-from tests.simulation.support.seal import Escaped
+from chaos.simulation.loop import SimulationStuck, VirtualLoop, simulate
+from chaos.simulation.process import Process, ProcessDied
+from chaos.simulation.seal import Escaped
 
 
 def test_an_hour_passes_at_once() -> None:
@@ -90,7 +90,7 @@ def test_a_simulation_past_its_limit_is_stuck() -> None:
 
 
 def test_an_endless_loop_in_one_instant_is_stuck(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.simulation.support.loop.CALLBACKS_PER_INSTANT_MAX", 1000)
+    monkeypatch.setattr("chaos.simulation.loop.CALLBACKS_PER_INSTANT_MAX", 1000)
 
     async def main(loop: VirtualLoop) -> None:
         for _ in range(2000):
@@ -355,4 +355,4 @@ def test_a_simulation_leaves_no_task_behind() -> None:
         return ticks
 
     assert simulate(main)[-2:] == [-1.0, -1.0]
-    assert "tests.simulation.support.loop" in sys.modules
+    assert "chaos.simulation.loop" in sys.modules

@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, until
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import primaries
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

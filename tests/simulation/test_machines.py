@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest, LevelTooLow, Overloaded, QuorumError
@@ -13,7 +14,6 @@ from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 from tests.simulation.test_upgrade import at_level_1, upgrade
 
 pytestmark = pytest.mark.simulation

@@ -7,6 +7,7 @@ from typing import cast
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from chaos.simulation.world import Options, World
 from dynamo.api.api import Api
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.metrics import Histogram, values_by_name
@@ -17,7 +18,6 @@ from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.http.server.server import HttpServer
 from dynamo.node.node import Node
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World
 
 pytestmark = pytest.mark.simulation
 

@@ -5,14 +5,14 @@ from typing import Any
 
 import pytest
 
+from chaos.simulation.connection import DEFAULT_HIGH_BYTES, KERNEL_BYTES_MAX
+from chaos.simulation.links import Bottleneck, Cut, Weather
+from chaos.simulation.loop import VirtualLoop, simulate
+from chaos.simulation.network import DIAL_S_MAX, Network
+from chaos.simulation.process import Process
+from chaos.simulation.trace import Trace
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import Wire
-from tests.simulation.support.connection import DEFAULT_HIGH_BYTES, KERNEL_BYTES_MAX
-from tests.simulation.support.links import Bottleneck, Cut, Weather
-from tests.simulation.support.loop import VirtualLoop, simulate
-from tests.simulation.support.network import DIAL_S_MAX, Network
-from tests.simulation.support.process import Process
-from tests.simulation.support.trace import Trace
 
 PORT = 9098
 # Nothing below waits longer than this for what is under way.

@@ -2,6 +2,7 @@
 
 import pytest
 
+from chaos.simulation.world import Options, World
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import WriteQuorum
 from dynamo.errors import Overloaded
@@ -9,7 +10,6 @@ from dynamo.storage.engine import OnCommit
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World
 
 pytestmark = pytest.mark.simulation
 

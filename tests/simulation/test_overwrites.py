@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.world import Options
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
@@ -11,7 +12,6 @@ from dynamo.core.datatypes.operations import AddInteger, SetText, Update
 from dynamo.core.ids import Key
 from tests.simulation.support.asking import content
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.moves.changes import Changes
@@ -20,7 +21,6 @@ from tests.simulation.support.reshaping import changed
 from tests.simulation.support.restoring import backed_up, put_back
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import remove, split
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

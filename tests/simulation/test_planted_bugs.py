@@ -9,6 +9,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, World
 from dynamo.core.codec import CONTEXT_ACTORS_MAX
 from dynamo.core.ids import Actor, Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -18,7 +20,6 @@ from tests.planted import ordering_bugs, query_bugs, script_bugs
 from tests.planted.bugs import Bug
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
-from tests.simulation.support.links import Cut
 from tests.simulation.support.nemesis import Troubles
 from tests.simulation.support.plans import (
     POLICIES,
@@ -30,7 +31,6 @@ from tests.simulation.support.plans import (
 from tests.simulation.support.redis_clients import Commands
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.trial import follow
-from tests.simulation.support.world import Options, World
 from tests.simulation.test_long_histories import left_after_a_write_where_much_was_missed
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]

@@ -10,6 +10,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut, Weather
+from chaos.simulation.world import Options, until
 from dynamo.core.cluster.placement import first_placement
 from dynamo.core.moves import transitions
 from dynamo.core.moves.changes import Changes
@@ -23,10 +25,8 @@ from tests.planted import move_bugs
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, primaries
-from tests.simulation.support.links import Cut, Weather
 from tests.simulation.support.reshaping import changed, left_behind
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

@@ -9,13 +9,13 @@ import pytest
 from chaos.model.modes import Mode
 from chaos.model.recording import Placement
 from chaos.predictions.availability import READ, WRITE, all_but, is_answered
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, World
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import RequestError
 from tests.simulation.support.asking import get, key_of, put
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World
 
 pytestmark = pytest.mark.simulation
 

@@ -9,12 +9,12 @@ import numpy as np
 import pytest
 
 from chaos.predictions.staleness import NO_TIME, Reading, Writing, visibility
+from chaos.simulation.links import Weather
+from chaos.simulation.world import Options
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.copies import primaries
-from tests.simulation.support.links import Weather
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

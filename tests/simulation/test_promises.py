@@ -5,6 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut, Weather
+from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
@@ -18,11 +20,9 @@ from dynamo.core.stamps import latest_instant
 from dynamo.core.values import Value
 from dynamo.errors import NotReady
 from tests.simulation.support.copies import held, holders, primaries
-from tests.simulation.support.links import Cut, Weather
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

@@ -4,6 +4,8 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.links import Cut, Weather
+from chaos.simulation.world import Options, until
 from dynamo.core.metrics import values_by_name
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import call
@@ -11,10 +13,8 @@ from dynamo.node.extensions.pubsub import feed
 from dynamo.rpc.messages.pubsub import Deliver
 from tests.planted import pubsub_bugs
 from tests.simulation import swarm
-from tests.simulation.support.links import Cut, Weather
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
-from tests.simulation.support.world import Options, until
 
 CALM = Options(partitions=8, weather=Weather(spike_share=0))
 

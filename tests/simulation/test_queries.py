@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket, encode_key
@@ -19,7 +20,6 @@ from dynamo.storage.engine import DeleteRow, PutRow, Table
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 from tests.simulation.test_upgrade import install, upgrade
 
 pytestmark = pytest.mark.simulation

@@ -6,10 +6,10 @@ from itertools import product
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options
 from dynamo.api.readiness import FrontEnd
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, World, until
 from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.ids import ACTOR_BYTES, Actor, Key, NodeId, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -20,9 +22,7 @@ from dynamo.rpc.messages.base import Failed, Reply, Request
 from dynamo.rpc.messages.replicas import ForwardPut, PutDone, ReplicaPut
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import held, primaries
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

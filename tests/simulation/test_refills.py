@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.node import pacing
 from dynamo.node.calls import committed
@@ -16,7 +17,6 @@ from dynamo.rpc.messages.sync import ReadStates
 from dynamo.storage.engine import Table
 from tests.simulation.support.copies import unsettled
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 from tests.simulation.test_streams import KEYS, V, asked, filled, grown, held_by, hold  # noqa: F401
 from tests.unit.storage.samples import A, state
 

@@ -6,15 +6,15 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Weather
+from chaos.simulation.world import Options
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome
 from dynamo.errors import DeadlineExceeded, QuorumError
 from dynamo.node.requests.observers import NOTABLE_PER_S_MAX, SAMPLE_EVERY
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.copies import primaries
-from tests.simulation.support.links import Weather
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from chaos.simulation.world import Options, World, until
 from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.codec import encode_siblings, encode_value
@@ -16,7 +17,6 @@ from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.rpc.messages.sync import ReadStates
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

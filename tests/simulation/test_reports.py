@@ -5,6 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, until
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.cluster.levels import LEVEL_MAX
@@ -15,9 +17,7 @@ from dynamo.core.reports.history import STEPS
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError
 from tests.simulation.support.asking import get, key_of, put
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

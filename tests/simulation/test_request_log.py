@@ -5,6 +5,7 @@ import logging
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.core.ids import encode_key
 from dynamo.core.quorum import Conflicts, WriteQuorum
 from dynamo.core.receipts import Outcome, decode_receipt
@@ -13,7 +14,6 @@ from dynamo.errors import DynamoError
 from dynamo.node.reports import request_log
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

@@ -2,15 +2,15 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import Options, World, until
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError, QuorumError
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, holders, primaries, unsettled
-from tests.simulation.support.links import Cut
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

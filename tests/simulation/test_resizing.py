@@ -8,6 +8,7 @@ from functools import partial
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, encode_key
@@ -19,7 +20,6 @@ from dynamo.node.calls import committed
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

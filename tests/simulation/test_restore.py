@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -13,7 +14,6 @@ from tests.simulation.support.asking import BUCKET, delete, get, key_of, put, se
 from tests.simulation.support.copies import holders
 from tests.simulation.support.restoring import backed_up, put_back
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

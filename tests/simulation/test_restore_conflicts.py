@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.dumps.contents import PageGiven
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.restoring import dumped
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.storage.disk.lineage import detached_lineage
@@ -11,7 +12,6 @@ from tests.simulation.support.accidents import shut_out
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import RESOLVED_S_MAX, remove, split
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options, World, until
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError, QuorumError
@@ -23,7 +24,6 @@ from tests.simulation.support.copies import (
 )
 from tests.simulation.support.restoring import dumped
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from tests.simulation.support.links import Cut
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, unhurried
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import ANY, DEGRADED, HEALTHY, SETTLED_S
-from tests.simulation.support.world import Options, unhurried
 
 pytestmark = pytest.mark.simulation
 

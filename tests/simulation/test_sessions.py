@@ -5,6 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.content import Kind
@@ -15,9 +17,7 @@ from dynamo.errors import DeadlineExceeded
 from tests.benchmarks.sessions import visit
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, primaries
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.errors import StartupError
 from dynamo.serve import explain_wait
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

@@ -6,13 +6,13 @@ from functools import cache
 
 import pytest
 
+from chaos.simulation.links import Weather
+from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.ids import Key, encode_key
-from tests.simulation.support.links import Weather
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
-from tests.simulation.support.world import Options, until
 from tests.simulation.test_costs import HttpSocket
 
 pytestmark = [pytest.mark.simulation]

@@ -5,6 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Weather
+from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
@@ -14,10 +16,8 @@ from dynamo.errors import OutOfSpace
 from dynamo.http.failures import reply_to
 from dynamo.node.extensions.space.evictor import Evictor
 from tests.simulation.support.copies import holders, primaries, wrong_ledgers
-from tests.simulation.support.links import Weather
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

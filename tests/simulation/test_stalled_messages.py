@@ -4,6 +4,8 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, World
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.conflicts import state_after_write
 from dynamo.core.ids import Actor, NodeId, encode_key
@@ -15,9 +17,7 @@ from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.planted.tombstone_bugs import takes_messages_however_old
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, primaries
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World
 
 pytestmark = pytest.mark.simulation
 

@@ -4,13 +4,13 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, World
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
-from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World
 
 pytestmark = pytest.mark.simulation
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
@@ -14,7 +15,6 @@ from tests.simulation.support.accidents import other_cluster
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

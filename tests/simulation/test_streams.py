@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.errors import PeerLost
 from dynamo.node import pacing
@@ -19,7 +20,6 @@ from dynamo.storage.records import partition_prefix
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, misplaced, unsettled, wrong_trees
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 from tests.unit.storage.samples import A, B, state
 
 pytestmark = pytest.mark.simulation

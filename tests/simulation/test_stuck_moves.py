@@ -7,6 +7,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.moves.changes import Changes
@@ -14,10 +16,8 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
-from tests.simulation.support.links import Cut
 from tests.simulation.support.reshaping import changed, left_behind
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

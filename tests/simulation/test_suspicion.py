@@ -3,9 +3,9 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.simulation.support.links import Cut
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Options, World, until
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

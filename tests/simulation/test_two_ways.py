@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from chaos.simulation.world import Options
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Delete, SetText, Take, Touch, Update
@@ -24,7 +25,6 @@ from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

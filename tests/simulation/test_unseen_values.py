@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.config import ClusterConfig
 from tests.planted import unseen_bugs
@@ -12,7 +13,6 @@ from tests.simulation.features.unseen import ANY_NODE, NAMES, TYPES, UnseenClien
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
-from tests.simulation.support.world import Options, until
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 

@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import Options, until
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.evidence import Tone
@@ -13,9 +15,7 @@ from dynamo.errors import LevelTooLow, OutcomeUnknown, PeerUnreachable
 from dynamo.node.calls import call
 from dynamo.rpc.messages.membership import PrepareLevel
 from tests.simulation.support.asking import get, key_of, put, seen_in
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

@@ -2,12 +2,12 @@
 
 import pytest
 
+from chaos.simulation.world import Options
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from dynamo.core.users.registry import UserRegistry
 from dynamo.errors import LevelTooLow
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options
 from tests.simulation.test_upgrade import at_level_1
 
 pytestmark = pytest.mark.simulation

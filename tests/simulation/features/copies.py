@@ -8,13 +8,13 @@ wrote.
 from dataclasses import replace
 from itertools import count, islice
 
+from chaos.simulation.world import until
 from dynamo.core.ids import Key, encode_key
 from dynamo.storage.engine import Table
 from dynamo.storage.ranges import DROP_KEYS_MAX
 from tests.simulation.features.clients import FeatureClients
 from tests.simulation.support.copies import held, unsettled
 from tests.simulation.support.redis_clients import Error
-from tests.simulation.support.world import until
 
 DATABASE = 9
 KEYS = DROP_KEYS_MAX + 40

@@ -16,9 +16,9 @@ from fnmatch import fnmatchcase
 from functools import partial
 from itertools import count
 
+from chaos.simulation.process import ProcessDied
 from dynamo.core.ids import Key
 from tests.simulation.features.clients import FeatureClients
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.redis_clients import Error
 from tests.simulation.support.service import ANY, HEALTHY, SETTLED_S
 from tests.simulation.support.sockets import RedisSocket

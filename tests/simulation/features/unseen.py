@@ -13,6 +13,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import replace
 
+from chaos.simulation.process import ProcessDied
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.codec import decode_context
 from dynamo.core.datatypes.content import Kind
@@ -21,7 +22,6 @@ from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from tests.simulation.features.clients import FeatureClients
-from tests.simulation.support.process import ProcessDied
 
 ANY_NODE = {"r": 1, "w": 1, "dw": 1}
 TYPES = {

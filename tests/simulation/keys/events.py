@@ -7,16 +7,16 @@ swept     in the end no disk has a key of a past generation
 import asyncio
 from contextlib import suppress
 
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import Options, World, unhurried
 from dynamo.core.dumps.contents import PageGiven, Selection
 from dynamo.errors import DynamoError
 from dynamo.storage.engine import Table
 from tests.simulation.ordering.operations import POPS, Dumped
 from tests.simulation.support.chunks import ALL
 from tests.simulation.support.copies import unswept
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.redis_clients import Error, answer_of, redis, send
 from tests.simulation.support.restoring import dumped, restored
-from tests.simulation.support.world import Options, World, unhurried
 
 NO_SUCH_KEY = "ERR no such key"
 

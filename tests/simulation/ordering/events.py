@@ -3,11 +3,11 @@
 import asyncio
 from contextlib import suppress
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import until
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import DynamoError
-from tests.simulation.support.links import Cut
 from tests.simulation.support.reshaping import changed
-from tests.simulation.support.world import until
 
 
 class ClusterEvents:

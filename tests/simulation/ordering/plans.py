@@ -4,11 +4,11 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from chaos.simulation.links import Weather
+from chaos.simulation.world import Options
 from dynamo.config import ClusterConfig
 from tests.simulation.ordering.keys import LINEARIZABLE_READS, MIXES, PLAIN_READS
 from tests.simulation.ordering.messages import MessageFaults
-from tests.simulation.support.links import Weather
-from tests.simulation.support.world import Options
 
 PASTS = ("upgrade", "loosen", "backup", "dump")
 """What may have happened to the keys before they are judged; methods of `KeyPasts`."""

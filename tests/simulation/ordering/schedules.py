@@ -25,6 +25,7 @@ from collections import defaultdict
 from dataclasses import replace
 from functools import partial
 
+from chaos.simulation.world import until
 from dynamo.api.databases import DATABASES
 from dynamo.config import ClusterConfig
 from dynamo.core.deaths import is_dead
@@ -55,7 +56,6 @@ from tests.simulation.ordering.plans import OrderingPlan
 from tests.simulation.support.copies import held, primaries
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import until
 
 TTL_S = 0.3
 HELD_AFTER_S = 0.06

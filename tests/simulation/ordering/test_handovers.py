@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Weather
 from dynamo.api.databases import DATABASES
 from dynamo.core.moves.changes import Changes
 from tests.simulation.ordering.pasts import LOOSE
 from tests.simulation.ordering.plans import OrderingPlan
 from tests.simulation.support.checks import Outcome
-from tests.simulation.support.links import Weather
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world

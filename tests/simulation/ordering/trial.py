@@ -15,6 +15,7 @@ from collections import Counter, defaultdict
 from contextlib import suppress
 from dataclasses import replace
 
+from chaos.simulation.world import until
 from dynamo.api.databases import DATABASES
 from dynamo.core.ids import Key, encode_key
 from tests.simulation.ordering.events import ClusterEvents
@@ -26,7 +27,6 @@ from tests.simulation.support.copies import tombstones, unsettled
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.support.trial import Result
-from tests.simulation.support.world import until
 
 ANSWERED_SHARE_MIN = 0.99
 COLLECTED_S_MAX = 25.0

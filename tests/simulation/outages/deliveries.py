@@ -10,9 +10,9 @@ import asyncio
 from contextlib import suppress
 from itertools import permutations
 
+from chaos.simulation.process import ProcessDied
 from dynamo.errors import DynamoError
 from tests.simulation.outages.application import Application
-from tests.simulation.support.process import ProcessDied
 
 LAG_S_MAX = 5.0
 CAUGHT_UP_S = 15.0

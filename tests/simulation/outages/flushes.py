@@ -11,11 +11,11 @@ import asyncio
 import math
 from dataclasses import dataclass
 
+from chaos.simulation.process import ProcessDied
 from dynamo.api.databases import DATABASES
 from dynamo.errors import DynamoError
 from tests.simulation.outages.application import Application
 from tests.simulation.support.copies import unswept
-from tests.simulation.support.process import ProcessDied
 
 DATABASE = 6
 SELECT = f"SELECT {DATABASE}"

@@ -10,8 +10,8 @@ import asyncio
 from contextlib import asynccontextmanager, nullcontext
 from itertools import product
 
+from chaos.simulation.links import Cut
 from tests.simulation.outages.history import Outage
-from tests.simulation.support.links import Cut
 from tests.simulation.support.service import SETTLED_S
 
 LASTS_S = (12.0, 22.0)

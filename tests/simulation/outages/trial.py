@@ -10,6 +10,7 @@ from collections import Counter
 from dataclasses import replace
 from itertools import permutations
 
+from chaos.simulation.world import until
 from dynamo.api.databases import DATABASES
 from dynamo.errors import DynamoError
 from tests.simulation.outages.caches import Cache
@@ -27,7 +28,6 @@ from tests.simulation.support.copies import unsettled
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.support.trial import BAD_DISK_ERRORS, Result
-from tests.simulation.support.world import until
 
 APPLICATIONS = {
     "limiter": Limiter,

@@ -5,6 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import until
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import PeerLost
 from dynamo.node.extensions.waiting.wait_queues import LEASE_S
@@ -12,10 +14,8 @@ from dynamo.rpc.messages.replicas import ForwardUpdate
 from dynamo.rpc.peers import Peers
 from tests.planted.replacing import replaced
 from tests.simulation.support.copies import primaries
-from tests.simulation.support.links import Cut
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.reshaping import changed
-from tests.simulation.support.world import until
 from tests.simulation.test_promises import KEY, THREE, say, story
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]

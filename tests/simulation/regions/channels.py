@@ -9,9 +9,9 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 
+from chaos.simulation.process import ProcessDied
 from dynamo.core.regions.channels import ChannelSharing
 from tests.simulation.regions.clients import MARKER
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.sockets import RedisSocket
 
 AMONG = ("eu", "us")

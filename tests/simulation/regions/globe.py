@@ -7,6 +7,8 @@ from dataclasses import replace
 from functools import partial
 from itertools import permutations, product
 
+from chaos.simulation.links import Bottleneck, Cut, Weather
+from chaos.simulation.world import Options, World, until
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.operations import Update
@@ -14,9 +16,8 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
 from dynamo.core.values import Value
 from dynamo.rpc.regions.wire import PlainRegionWire
-from tests.simulation.support.links import Bottleneck, Cut, Weather
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.world import Options, World, until
+from tests.simulation.support.service import JudgedWorld
 
 LINK_PORT = 9099
 TIMEOUT_S = 5.0
@@ -103,7 +104,7 @@ class Globe:
         first = self._first
         world = first
         if name != first.options.prefix:
-            world = World(
+            world = JudgedWorld(
                 self.loop, self._seed, replace(first.options, prefix=name, **options), first
             )
         world.region_wire = lambda wire: Tap(wire, self)

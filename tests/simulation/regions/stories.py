@@ -8,11 +8,11 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import until
 from dynamo.core.ids import encode_key
 from dynamo.errors import BadRequest, NotReady
 from tests.simulation.regions.globe import cart
-from tests.simulation.support.links import Cut
-from tests.simulation.support.world import until
 
 KEY = cart("k")
 

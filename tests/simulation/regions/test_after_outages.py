@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.links import Cut
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, AddScores
@@ -11,7 +12,6 @@ from dynamo.core.ids import encode_key
 from dynamo.core.regions.changes import Sharing
 from dynamo.errors import BadRequest
 from tests.simulation.regions.globe import on_globe, options_of, redis
-from tests.simulation.support.links import Cut
 from tests.simulation.support.redis_clients import redis as talk
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]

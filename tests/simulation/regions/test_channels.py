@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.links import Cut
 from dynamo.commands.region_status import problems_in
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.errors import BadRequest
 from tests.simulation.regions.globe import on_globe
-from tests.simulation.support.links import Cut
 from tests.simulation.support.sockets import RedisSocket
 from tests.simulation.test_pubsub import counted, publish, subscribed, texts
 

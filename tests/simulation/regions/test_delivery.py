@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import until
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.regions.region_config import ShareStage
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.extensions.regions.sending import anti_entropy
 from dynamo.node.sync.new_replicas import IncomingMoves
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of
-from tests.simulation.support.links import Cut
-from tests.simulation.support.world import until
 
 pytestmark = pytest.mark.simulation
 

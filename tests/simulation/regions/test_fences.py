@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import until
 from dynamo.core.datatypes.operations import SetText
 from dynamo.core.regions.changes import Naming, Sharing
 from dynamo.errors import BadRequest, NotReady
 from tests.simulation.regions.clients import RESIDENT
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
 from tests.simulation.regions.stories import a_region_returns_on_old_disks
-from tests.simulation.support.links import Cut
-from tests.simulation.support.world import until
 from tests.simulation.test_copies import detach
 
 pytestmark = pytest.mark.simulation

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import until
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Remove, SetText, Touch
 from dynamo.core.ids import Bucket
 from dynamo.errors import OutOfSpace
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
-from tests.simulation.support.world import until
 
 pytestmark = pytest.mark.simulation
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.world import until
 from dynamo.core.regions.changes import Sharing
 from tests.simulation.regions.globe import Tap, on_globe, options_of
-from tests.simulation.support.world import until
 
 pytestmark = pytest.mark.simulation
 

@@ -48,7 +48,7 @@ def test_what_a_read_has_only_fetched_from_another_region_is_not_taken_for_colle
 
 
 def test_at_level_3_a_token_is_one_that_the_release_before_can_read(monkeypatch):
-    monkeypatch.setattr("tests.simulation.support.world.LEVEL_MAX", 3)
+    monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 3)
 
     async def story(globe):
         await globe.link("eu", "us")

@@ -65,7 +65,7 @@ def test_versions_may_differ_but_nothing_crosses_while_levels_do(has_us_the_vers
 
 @pytest.mark.slow
 def test_a_context_is_bound_once_all_regions_that_serve_its_key_are_at_level_5(monkeypatch):
-    monkeypatch.setattr("tests.simulation.support.world.LEVEL_MAX", 4)
+    monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 4)
 
     async def versions(api):
         await asyncio.sleep(5)

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.world import until
 from dynamo.api.api import Api
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Delete, Script, SetText, Touch
@@ -24,7 +25,6 @@ from tests.simulation import swarm
 from tests.simulation.regions.channels import ChannelClients
 from tests.simulation.regions.clients import MARKER, RESIDENT
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
-from tests.simulation.support.world import until
 
 pytestmark = pytest.mark.simulation
 

@@ -5,14 +5,14 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from chaos.simulation.links import Cut
+from chaos.simulation.world import until
 from dynamo.core.ids import encode_key
 from dynamo.errors import NotReady
 from dynamo.node.extensions.regions.sending import pieces
 from tests.simulation.regions.clients import RESIDENT
 from tests.simulation.regions.globe import cart, on_globe, options_of
 from tests.simulation.regions.test_regions import link_of
-from tests.simulation.support.links import Cut
-from tests.simulation.support.world import until
 
 pytestmark = pytest.mark.simulation
 
@@ -121,7 +121,7 @@ def test_a_large_key_that_changes_between_short_cuts_still_arrives():
 
 @pytest.mark.slow
 def test_at_level_3_nodes_take_turns_and_the_status_names_a_key_that_is_stuck(monkeypatch):
-    monkeypatch.setattr("tests.simulation.support.world.LEVEL_MAX", 3)
+    monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 3)
 
     async def story(globe):
         await narrowed(globe)

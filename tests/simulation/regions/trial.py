@@ -11,6 +11,9 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import permutations
 
+from chaos.simulation.links import Cut
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import until
 from dynamo.core.deaths import is_dead
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import DynamoError
@@ -19,11 +22,8 @@ from tests.simulation.regions.channels import ChannelClients
 from tests.simulation.regions.clients import MARKER, Clients
 from tests.simulation.regions.globe import on_globe, options_of
 from tests.simulation.support.chunks import lasting_wrong_chunks
-from tests.simulation.support.links import Cut
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.trial import Result
-from tests.simulation.support.world import until
 
 BETWEEN = ("cut", "cut_some", "pause")
 """Troubles in which no request may fail or wait."""

@@ -12,11 +12,11 @@ import contextlib
 from collections import Counter
 from dataclasses import replace
 
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import SUPERVISED_S, World, until
 from dynamo.core.quorum import WriteQuorum
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import key_of, put
-from tests.simulation.support.process import ProcessDied
-from tests.simulation.support.world import SUPERVISED_S, World, until
 
 ROLLBACKS = ("old_disk", "snapshot")
 STRANGER = "stranger"

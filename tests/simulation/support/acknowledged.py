@@ -5,6 +5,7 @@ piles     in a bucket that shows the newest, it has replaced what its coordinato
           of a client without a context would pile up beside each other else
 """
 
+from chaos.simulation.world import World
 from dynamo.core.codec import decode_siblings
 from dynamo.core.ids import NodeId, encode_key
 from dynamo.core.quorum import WriteQuorum
@@ -13,7 +14,6 @@ from tests.simulation.support.asking import key_of, seen_in
 from tests.simulation.support.checks import Write
 from tests.simulation.support.copies import held, primaries
 from tests.simulation.support.history import History
-from tests.simulation.support.world import World
 
 
 def primaries_anywhere(world: World, key: str, n: int) -> set[NodeId]:

@@ -4,6 +4,7 @@ import copy
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from chaos.simulation.world import World
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.conflicts import visible_values
@@ -13,7 +14,6 @@ from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
 from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import Coordinator, WriteResult
-from tests.simulation.support.world import World
 
 BUCKET = b"b"
 """What the one bucket of each type is called."""

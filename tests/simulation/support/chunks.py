@@ -4,6 +4,7 @@ import random
 from contextlib import contextmanager, suppress
 from unittest.mock import patch
 
+from chaos.simulation.world import until
 from dynamo.core.chunks import forest
 from dynamo.core.chunks.chunk import children_of
 from dynamo.core.chunks.heads import roots_of
@@ -16,7 +17,6 @@ from dynamo.storage.chunks.rows import chunk_in, row_prefix
 from dynamo.storage.engine import Table
 from dynamo.storage.records import PARTITION_BYTES, unseal
 from tests.simulation.support.checks import Violation
-from tests.simulation.support.world import until
 
 ALL = b"", None, 10**9
 

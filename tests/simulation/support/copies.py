@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from chaos.simulation.world import World
 from dynamo.core.codec import clock_of
 from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key, NodeId, encode_key
@@ -9,7 +10,6 @@ from dynamo.core.merkle import digest_of
 from dynamo.node.node import Node
 from dynamo.storage.engine import Table
 from dynamo.storage.records import PARTITION_BYTES
-from tests.simulation.support.world import World
 
 Held = tuple[bytes | None, dict[NodeId, bytes]]
 """A node's own copy of a key, and the hints it keeps for others; encoded states."""

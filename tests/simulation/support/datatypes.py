@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from unittest.mock import patch
 
+from chaos.simulation.process import ProcessDied
 from dynamo.core.chunks.chunk import decode_chunk
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.datatypes.content import Kind
@@ -22,7 +23,6 @@ from dynamo.core.quorum import Conflicts
 from dynamo.errors import ChunksMissing, DynamoError
 from tests.simulation.support.asking import get, key_of
 from tests.simulation.support.checks import Outcome, Violation
-from tests.simulation.support.process import ProcessDied
 
 CLIENTS = 2
 LOCKS = 4

@@ -2,9 +2,9 @@
 
 import asyncio
 
+from chaos.simulation.world import until
 from dynamo.storage.memory_engine import Disk
 from tests.simulation.support.reshaping import STAGES
-from tests.simulation.support.world import until
 
 FULL_IN_MOVE = "full in move"
 

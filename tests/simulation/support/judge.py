@@ -8,6 +8,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Generic, NamedTuple, TypeVar
 
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import World
 from dynamo.api.objects import DeleteResult, ObjectDelete, ObjectPut, PutResult
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
@@ -25,8 +27,6 @@ from tests.simulation.support.acknowledged import (
 from tests.simulation.support.asking import Listeners, Seen, key_of, seen_in
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.history import Due, History
-from tests.simulation.support.process import ProcessDied
-from tests.simulation.support.world import World
 
 T = TypeVar("T")
 Item = TypeVar("Item")

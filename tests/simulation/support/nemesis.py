@@ -23,14 +23,14 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from chaos.simulation.links import Cut
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import SUPERVISED_S, Machine, World
 from dynamo.core.ids import NodeId
 from dynamo.storage.engine import Table
 from dynamo.storage.memory_engine import Fault
 from tests.simulation.support.full_disks import FULL_IN_MOVE, fill_in_move, run_short
-from tests.simulation.support.links import Cut
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.sickness import SICKNESS, fall_sick
-from tests.simulation.support.world import SUPERVISED_S, Machine, World
 
 CLOCK_JUMP_MS_MAX = 60_000
 

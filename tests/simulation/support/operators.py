@@ -10,6 +10,8 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import World
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.quorum import WriteQuorum
 from dynamo.errors import DynamoError
@@ -17,9 +19,7 @@ from tests.simulation.support.asking import BUCKET
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.history import History
 from tests.simulation.support.newest import check_newest
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.workload import CHANGING
-from tests.simulation.support.world import World
 
 LABELS = ("label_a", "label_b", "label_c")
 """Properties that mean nothing to the store: it keeps them, and their values can be told apart."""

@@ -15,6 +15,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from chaos.simulation.links import Weather
+from chaos.simulation.world import Options
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import NodeId
@@ -24,7 +26,6 @@ from tests.simulation.keys.plans import KeyPlan
 from tests.simulation.support.accidents import ROLLBACKS, STRANGER
 from tests.simulation.support.datatypes import keys_in
 from tests.simulation.support.full_disks import FULL_IN_MOVE
-from tests.simulation.support.links import Weather
 from tests.simulation.support.nemesis import (
     DISKS,
     LINKS,
@@ -43,7 +44,6 @@ from tests.simulation.support.sickness import SICKNESS
 from tests.simulation.support.sides import BOTH_SIDES
 from tests.simulation.support.visitors import LONG_S, Visits
 from tests.simulation.support.workload import CHANGING, Mix
-from tests.simulation.support.world import Options
 
 POLICIES: Mapping[str, Mapping[str, object]] = {
     "siblings": {"allow_mult": True},

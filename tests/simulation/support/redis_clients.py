@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from chaos.simulation.process import ProcessDied
 from dynamo.api.databases import DATABASES
 from dynamo.api.logins import ConnectionOrigin
 from dynamo.core.buckets.properties import RequestOptions
@@ -23,7 +24,6 @@ from dynamo.resp.commands.command import RedisClient
 from dynamo.resp.session import RedisSession
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.copies import primaries
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.reference import (
     EVERYTHING,
     Change,

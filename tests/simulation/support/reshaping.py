@@ -18,13 +18,13 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import until
 from dynamo.core.ids import Bucket
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import DynamoError
 from dynamo.storage.engine import Table
 from tests.simulation.support.asking import BUCKET
-from tests.simulation.support.process import ProcessDied
-from tests.simulation.support.world import until
 
 CHANGES = ("join", "leave", "weight", "zone", "abort", "rivals")
 DEATHS = ("replace", "dead")

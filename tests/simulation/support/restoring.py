@@ -3,13 +3,13 @@
 from collections import Counter
 from typing import NamedTuple
 
+from chaos.simulation.world import EPOCH_MS
 from dynamo.core.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.dumps.contents import DumpCursor, PageGiven, PageWanted, Preparation, Selection
 from dynamo.errors import RequestError
 from dynamo.storage.disk.lineage import LineageMemory, detached_lineage
 from dynamo.storage.memory_engine import Disk
-from tests.simulation.support.world import EPOCH_MS
 
 EVERYTHING = Selection()
 

@@ -4,8 +4,9 @@ import logging
 from collections.abc import Callable, Collection, Coroutine
 from typing import Any, TypeVar
 
-from tests.simulation.support.loop import VirtualLoop, simulate
-from tests.simulation.support.world import Options, World
+from chaos.simulation.loop import VirtualLoop, simulate
+from chaos.simulation.world import Options, World
+from tests.simulation.support.service import JudgedWorld
 
 T = TypeVar("T")
 
@@ -35,7 +36,7 @@ def in_world(
     complaints = _Complaints(excused)
 
     async def main(loop: VirtualLoop) -> T:
-        worlds.append(World(loop, seed, options))
+        worlds.append(JudgedWorld(loop, seed, options))
         try:
             return await scenario(worlds[0])
         finally:

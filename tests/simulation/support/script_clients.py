@@ -12,12 +12,12 @@ import itertools
 import math
 from dataclasses import dataclass, field
 
+from chaos.simulation.links import Cut
 from dynamo.api import scripts
 from dynamo.api.databases import DATABASES
 from dynamo.core.commands.scripts import sha_of
 from dynamo.core.ids import Key
 from tests.simulation.support.checks import Outcome
-from tests.simulation.support.links import Cut
 from tests.simulation.support.redis_clients import CHANGES_MAX, Error, RedisClients, _Key
 from tests.simulation.support.reference import Change
 

@@ -15,6 +15,8 @@ import random
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import EPOCH_MS, World
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.codec import decode_siblings
 from dynamo.core.conflicts import visible_values
@@ -27,8 +29,6 @@ from dynamo.errors import DynamoError
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.copies import held, only_copy_is_damaged
-from tests.simulation.support.process import ProcessDied
-from tests.simulation.support.world import EPOCH_MS, World
 
 TIMEOUT_S = 3.0
 PREFIX = "i:"

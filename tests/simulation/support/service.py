@@ -11,6 +11,7 @@ import statistics
 from collections import Counter, defaultdict
 from itertools import permutations
 
+from chaos.simulation.world import World
 from tests.simulation.support.checks import Violation
 
 SETTLED_S = 5.0
@@ -29,6 +30,14 @@ HEALTHY, DEGRADED = "a healthy cluster", "a cluster with a node in trouble"
 SHARE_MIN = 0.95
 UNLUCKY_MAX = 1
 """One request may meet a spike of latency, however few there are."""
+
+
+class JudgedWorld(World):
+    """A world whose `service` notes what clients were promised, and whether they got it."""
+
+    def __init__(self, *args, **options):
+        super().__init__(*args, **options)
+        self.service = Service(self)
 
 
 class Service:

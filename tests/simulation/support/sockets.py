@@ -3,10 +3,10 @@
 import asyncio
 from collections import deque
 
+from chaos.simulation.process import ProcessDied
 from dynamo.http.server.clients import ClientConnections
 from dynamo.resp.commands.command import ConnectionTotals
 from dynamo.resp.connection import RedisConnection
-from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.redis_clients import Error
 from tests.unit.resp.talk import encoded
 

@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
+from chaos.simulation.world import EPOCH_MS, World, until
 from dynamo.core.codec import decode_siblings
 from dynamo.core.ids import Bucket, Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum
@@ -49,7 +50,6 @@ from tests.simulation.support.seekers import Seekers
 from tests.simulation.support.sides import BOTH_SIDES, remove_on_both_sides
 from tests.simulation.support.visitors import Visitors
 from tests.simulation.support.workload import CHANGING, Client
-from tests.simulation.support.world import EPOCH_MS, World, until
 
 QUIET_S_MAX = 120.0
 """How long replicas may take to be equal again when all is well, with nobody reading."""

@@ -18,6 +18,8 @@ from functools import reduce
 
 from msgspec.structs import replace
 
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import EPOCH_MS, World
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.codec import decode_siblings
 from dynamo.core.deaths import is_dead
@@ -29,8 +31,6 @@ from dynamo.errors import DynamoError
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.copies import held
-from tests.simulation.support.process import ProcessDied
-from tests.simulation.support.world import EPOCH_MS, World
 
 LONG_S = 1e6
 TIMEOUT_S = 3.0

@@ -17,6 +17,8 @@ from typing import Any, TypeVar
 
 from msgspec import structs
 
+from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import World
 from dynamo.api.api import Api
 from dynamo.api.objects import DeleteResult, Objects, PutResult
 from dynamo.api.views import ObjectView
@@ -27,8 +29,6 @@ from dynamo.errors import DynamoError
 from tests.simulation.support.asking import Listeners, Seen, key_of, overheard
 from tests.simulation.support.history import History
 from tests.simulation.support.judge import Begun, Failure, Judge, Terms
-from tests.simulation.support.process import ProcessDied
-from tests.simulation.support.world import World
 
 T = TypeVar("T")
 Item = TypeVar("Item")

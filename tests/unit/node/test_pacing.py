@@ -6,6 +6,7 @@ from statistics import median, quantiles
 
 import pytest
 
+from chaos.simulation.loop import VirtualLoop, simulate
 from dynamo.node.pacing import (
     CYCLE_WINDOWS,
     GROWTH,
@@ -21,7 +22,6 @@ from dynamo.node.pacing import (
     Allowance,
     Pacer,
 )
-from tests.simulation.support.loop import VirtualLoop, simulate
 from tests.unit.http.nodes import running
 
 

@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.world import until
 from dynamo.api.databases import DATABASES
 from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant
 from dynamo.node.extensions.waiting import waiters
-from tests.simulation.support.world import until
 from tests.unit.http.nodes import HeldKeyRequests
 from tests.unit.resp.talk import CLOSED, front_end
 from tests.unit.resp.test_logins import GET, PUT, user

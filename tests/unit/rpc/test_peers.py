@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
+from chaos.simulation.loop import simulate
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import (
     BadRequest,
@@ -28,7 +29,6 @@ from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond, ServerLimits
 from dynamo.rpc.wire import ProtocolFactory, TcpWire
-from tests.simulation.support.loop import simulate
 from tests.unit.rpc import harness
 from tests.unit.rpc.harness import (
     N1,

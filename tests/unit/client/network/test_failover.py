@@ -5,12 +5,12 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from chaos.simulation.loop import VirtualLoop, simulate
 from dynamo.client.errors import Lost, Unavailable, Unreachable
 from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.network.failover import Failover
 from dynamo.client.requests import Attempt, ClientRequest
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
-from tests.simulation.support.loop import VirtualLoop, simulate
 
 READ = ClientRequest(method="GET", path="/")
 WRITE = ClientRequest(method="PUT", path="/")

@@ -9,6 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from chaos.simulation.loop import simulate
+from chaos.simulation.world import until
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import Bucket
@@ -23,8 +25,6 @@ from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import storage_key_of
 from dynamo.storage.trees import MerkleTrees
 from tests.search import sized
-from tests.simulation.support.loop import simulate
-from tests.simulation.support.world import until
 from tests.unit.storage.samples import A, Told, blind, key, objects_read_on_loop, state, write_one
 
 PARTITIONS = 4

@@ -2,8 +2,8 @@
 
 import asyncio
 
+from chaos.simulation.loop import simulate
 from dynamo.storage.disk import readers
-from tests.simulation.support.loop import simulate
 
 
 def test_many_page_faults_make_a_store_cold_for_a_second_and_few_do_not(monkeypatch):
