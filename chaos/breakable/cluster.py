@@ -18,13 +18,14 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from chaos.breakable import observations
-from chaos.breakable.situation import ShownNode, Situation, parse_groups
+from chaos.breakable.situation import ShownNode, Situation
 from chaos.breakable.wiring import ADDED_MAX, wired
 from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
 from chaos.host.ports import free_base_port
 from chaos.host.waiting import until
 from chaos.model import links
 from chaos.model.links import CutKind, Link, Toxic, Way
+from chaos.model.verbs import DELAY_MS_MAX, parse_groups
 from chaos.toxiproxy.getting import Say
 from dynamo.client.client import Client
 from dynamo.core.reports.wording import pluralize
@@ -33,8 +34,6 @@ from dynamo.errors import DynamoError, StartupError
 from dynamo.local.cluster_directory import NODES_DEFAULT
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.settling import ask_removed
-
-DELAY_MS_MAX: Final = 5000
 
 _NOTICED_S_MAX: Final = 30.0  # two seconds are usual
 _TURN_S_MAX: Final = 60.0

@@ -5,7 +5,6 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
-from chaos.errors import SettingError
 from chaos.model.modes import Mode
 from chaos.model.recording import Placement
 from chaos.predictions.availability import READ, is_answered
@@ -116,25 +115,6 @@ class Situation(Struct, frozen=True, kw_only=True):
             return is_answered(placement, mode, READ, node, self.reaches)
 
         return round(100 * sum(map(has_quorum, primaries)) / len(primaries))
-
-
-def parse_groups(groups: Iterable[str], known: Collection[str]) -> list[list[str]]:
-    """The nodes in texts such as "n1,n2".
-
-    Raises:
-        SettingError: a node is unknown, or named twice.
-    """
-    parsed = [[name.strip() for name in group.split(",")] for group in groups]
-    seen = set()
-    for name in (name for group in parsed for name in group):
-        if not name:
-            raise SettingError("a name is empty; write a group of nodes without spaces, as n1,n2")
-        if name not in known:
-            raise SettingError(f"there is no node {name!r:.40}; the nodes are {','.join(known)}")
-        if name in seen:
-            raise SettingError(f"{name} is named twice; name each node once")
-        seen.add(name)
-    return parsed
 
 
 def _grouped(pairs: Iterable[tuple[_Key, _Value]]) -> dict[_Key, list[_Value]]:

@@ -7,9 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.breakable.situation import ShownNode, Situation, parse_groups
+from chaos.breakable.situation import ShownNode, Situation
 from chaos.errors import SettingError
 from chaos.model import links
+from chaos.model.verbs import parse_groups
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 PRIMARIES = list(combinations(NODES, 3))

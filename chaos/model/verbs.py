@@ -1,0 +1,293 @@
+"""The faults that users name, in the words that the demo, the fixtures and the files share.
+
+    fault = FaultSpec.parse("split n1,n2").among(["n1", "n2", "n3", "n4", "n5"])
+    str(fault)        # split n1,n2 n3,n4,n5
+    fault.sentence    # n1 and n2 are cut off from n3, n4 and n5
+    fault.call        # split("n1,n2", "n3,n4,n5")
+
+`VERBS` has a row for each verb, from which all these forms follow.
+"""
+
+import json
+import re
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+from chaos.errors import SettingError
+from chaos.model import links
+from chaos.model.faults import ClockOff, Cut, Disturbed, FaultPlan, Killed, Paused
+from chaos.model.links import CutKind, Link, Stream, Toxic, Way
+from dynamo.core.reports.wording import list_nodes, subject_and_verb
+from dynamo.core.typos import suspected_name
+
+DELAY_MS_DEFAULT: Final = 200
+DELAY_MS_MAX: Final = 5000
+OFFSET_S_MAX: Final = 86_400
+
+Group = tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class FaultSpec:
+    """One fault, without its time. Making one that means nothing raises `SettingError`.
+
+    Attributes:
+        verb: a key of `VERBS`.
+        groups: the groups of nodes that follow the verb.
+        one_way: of `cut`: only what the first group sends is dropped.
+        delay_ms: of `delay`: in each direction.
+        offset_s: of `clock`: how far it is ahead.
+    """
+
+    verb: str
+    groups: tuple[Group, ...]
+    one_way: bool = False
+    delay_ms: int = 0
+    offset_s: float = 0.0
+
+    def __post_init__(self) -> None:
+        row = _row_of(self.verb)
+        extras = {name for name in ("one_way", "delay_ms", "offset_s") if getattr(self, name)}
+        if len(self.groups) not in row.groups or extras - {row.extra}:
+            raise _misspelled(self.verb)
+        _require_distinct(self.nodes)
+        if not (isinstance(self.delay_ms, int) and 0 <= self.delay_ms <= DELAY_MS_MAX):
+            raise SettingError(f"a delay is from 0 to {DELAY_MS_MAX} whole ms; for more, use cut")
+        if not abs(self.offset_s) <= OFFSET_S_MAX:
+            raise SettingError(f"a clock can be wrong by up to {OFFSET_S_MAX} s")
+
+    @classmethod
+    def of(
+        cls, verb: str, *groups: str, one_way: bool = False, delay_ms: int = 0, offset_s: float = 0
+    ) -> "FaultSpec":
+        """The fault of a fixture's call, whose groups are texts such as "n1,n2"."""
+        return cls(verb, tuple(map(_names_in, groups)), one_way, delay_ms, offset_s)
+
+    @classmethod
+    def parse(cls, text: str) -> "FaultSpec":
+        """Parse the form that `str` gives. Raises `SettingError`."""
+        verb, *words = re.sub(r"\s*,\s*", ",", text).replace("--ms=", "--ms ").split() or [""]
+        extra, one_way, delay_ms, offset_s = _row_of(verb).extra, False, 0, 0.0
+        try:
+            if extra == "one_way" and (one_way := "--one-way" in words):
+                words.remove("--one-way")
+            elif extra == "delay_ms" and "--ms" in words:
+                delay_ms = int(words.pop(words.index("--ms") + 1))
+                words.remove("--ms")
+            elif extra == "delay_ms":
+                delay_ms = DELAY_MS_DEFAULT
+            elif extra == "offset_s":
+                offset_s = float(words.pop())
+        except (IndexError, ValueError):
+            raise _misspelled(verb) from None
+        if any(word.startswith("-") for word in words):
+            raise _misspelled(verb)
+        return cls.of(verb, *words, one_way=one_way, delay_ms=delay_ms, offset_s=offset_s)
+
+    def __str__(self) -> str:
+        extras = {
+            "one_way": "--one-way" * self.one_way,
+            "delay_ms": f"--ms {self.delay_ms}",
+            "offset_s": f"{self.offset_s:+.10g}",
+        }
+        words = [self.verb, *map(",".join, self.groups), extras.get(VERBS[self.verb].extra)]
+        return " ".join(filter(None, words))
+
+    @property
+    def call(self) -> str:
+        """The call of a fixture's method that makes this fault."""
+        extras = {
+            "one_way": "one_way=True" * self.one_way,
+            "delay_ms": f"delay_ms={self.delay_ms}",
+            "offset_s": f"offset_s={self.offset_s:.10g}",
+        }
+        groups = (json.dumps(",".join(group)) for group in self.groups)
+        arguments = filter(None, [*groups, extras.get(VERBS[self.verb].extra)])
+        return f"{self.verb.replace('-', '_')}({', '.join(arguments)})"
+
+    @property
+    def sentence(self) -> str:
+        """What is the case while it lasts, without a full stop."""
+        return VERBS[self.verb].sentence(self)
+
+    @property
+    def nodes(self) -> Group:
+        """All nodes that it names."""
+        return tuple(node for group in self.groups for node in group)
+
+    def among(self, nodes: Collection[str]) -> "FaultSpec":
+        """This fault in a cluster of these nodes: those that a split omits are one more side.
+
+        Raises:
+            SettingError: it names another node, or would have no effect.
+        """
+        _require_known(self.nodes, nodes)
+        rest = tuple(node for node in nodes if node not in self.nodes)
+        if len(self.groups) == 1 and not rest and self.verb == "split":
+            raise SettingError("a split needs two sides, such as: n1,n2 n3,n4,n5")
+        if len(nodes) == 1 and self.verb == "delay":
+            raise SettingError(f"{self.nodes[0]} has no link to another node; add one first")
+        return replace(self, groups=(*self.groups, rest)) if rest and self.verb == "split" else self
+
+    def ways(self, nodes: Collection[str]) -> frozenset[Way]:
+        """The ways that a split or cut drops, or that a delay slows; none for other verbs."""
+        groups = self.among(nodes).groups
+        if self.verb == "delay" and len(groups) == 1:
+            return links.split([*groups, nodes])
+        return links.one_way(*groups) if self.one_way else links.split(groups)
+
+    def plans(
+        self, nodes: Collection[str], clients: Collection[str] = (), kind: CutKind = CutKind.DROP
+    ) -> tuple[FaultPlan, ...]:
+        """What the lab does for it, all at the same time. `lose-replies` needs the `clients`."""
+        return tuple(VERBS[self.verb].plans(self.among(nodes), _Lab(nodes, clients, kind)))
+
+
+class _Lab(NamedTuple):
+    nodes: Collection[str]
+    clients: Collection[str]
+    kind: CutKind
+
+
+class Verb(NamedTuple):
+    """A kind of fault.
+
+    Attributes:
+        example: shown after a mistake.
+        groups: how many groups of nodes it takes.
+        extra: the one other field of `FaultSpec` that it takes, if any.
+    """
+
+    example: str
+    groups: range
+    sentence: Callable[[FaultSpec], str]
+    plans: Callable[[FaultSpec, _Lab], Iterable[FaultPlan]]
+    extra: str = ""
+
+
+def _are(fault: FaultSpec) -> str:
+    return subject_and_verb(fault.groups[0], "is", "are")
+
+
+def _others(fault: FaultSpec) -> str:
+    return list_nodes(fault.groups[1]) if fault.groups[1:] else "the other nodes"
+
+
+def _say_cut(fault: FaultSpec) -> str:
+    if fault.one_way:
+        return f"{list_nodes(fault.groups[0])} cannot send to {_others(fault)}"
+    if len(fault.groups) > 2:
+        return f"the network is split into {' | '.join(map(', '.join, fault.groups))}"
+    return f"{_are(fault)} cut off from {_others(fault)}"
+
+
+def _say_delay(fault: FaultSpec) -> str:
+    between = f"between {', '.join(fault.groups[0])} and {_others(fault)}"
+    return f"messages {between} take {fault.delay_ms} ms longer"
+
+
+def _say_lost_replies(fault: FaultSpec) -> str:
+    carry = subject_and_verb(fault.nodes, "carries", "carry")
+    return f"{carry} out clients' requests, but the replies are lost"
+
+
+def _say_clock(fault: FaultSpec) -> str:
+    whose = "clock of {} is" if len(fault.nodes) == 1 else "clocks of {} are"
+    how = f"{abs(fault.offset_s):.10g} s {'behind' if fault.offset_s < 0 else 'ahead'}"
+    return f"the {whose.format(list_nodes(fault.nodes))} {how if fault.offset_s else 'right'}"
+
+
+def _cut(fault: FaultSpec, lab: _Lab) -> Iterable[FaultPlan]:
+    yield Cut(ways=fault.ways(lab.nodes), kind=lab.kind, said=fault.sentence)
+
+
+def _delay(fault: FaultSpec, lab: _Lab) -> Iterable[FaultPlan]:
+    toxics: dict[Link, list[Toxic]] = {}
+    for way in sorted(fault.ways(lab.nodes)):
+        for link, stream in way.streams:
+            toxics.setdefault(link, []).append(links.latency(stream, fault.delay_ms))
+    yield Disturbed(kind="latency", toxics=toxics, said=fault.sentence)
+
+
+def _lose_replies(fault: FaultSpec, lab: _Lab) -> Iterable[FaultPlan]:
+    # The connection closes in place of the reply, so that a client without a timeout goes on too.
+    reset = [links.reset_peer(Stream.DOWNSTREAM)]
+    toxics = {Link(client, node): reset for client in lab.clients for node in fault.nodes}
+    yield Disturbed(kind="reset", toxics=toxics, said=fault.sentence)
+
+
+_ONE: Final = range(1, 2)
+
+VERBS: Final = {
+    "split": Verb("split n1,n2 n3,n4,n5", range(1, 1000), _say_cut, _cut),
+    "cut": Verb("cut n1 n2 [--one-way]", range(2, 3), _say_cut, _cut, "one_way"),
+    "delay": Verb("delay n1 [n2] --ms 200", range(1, 3), _say_delay, _delay, "delay_ms"),
+    "kill": Verb(
+        "kill n1",
+        _ONE,
+        lambda fault: f"{_are(fault)} killed",
+        lambda fault, _: [Killed(nodes=fault.nodes)],
+    ),
+    "pause": Verb(
+        "pause n1",
+        _ONE,
+        lambda fault: f"{_are(fault)} paused",
+        lambda fault, _: [Paused(node=node) for node in fault.nodes],
+    ),
+    "lose-replies": Verb("lose-replies n1", _ONE, _say_lost_replies, _lose_replies),
+    "clock": Verb(
+        "clock n1 +30",
+        _ONE,
+        _say_clock,
+        lambda fault, _: [ClockOff(node=node, offset_s=fault.offset_s) for node in fault.nodes],
+        "offset_s",
+    ),
+}
+
+
+def parse_groups(groups: Iterable[str], known: Collection[str]) -> list[list[str]]:
+    """The nodes in texts such as "n1,n2".
+
+    Raises:
+        SettingError: a node is unknown, or named twice.
+    """
+    parsed = [list(_names_in(group)) for group in groups]
+    names = [name for group in parsed for name in group]
+    _require_distinct(names)
+    _require_known(names, known)
+    return parsed
+
+
+def _names_in(group: object) -> Group:
+    if not isinstance(group, str):
+        raise SettingError(f'a group of nodes is one text, such as "n1,n2", not {group!r:.40}')
+    return tuple(name.strip() for name in group.split(","))
+
+
+def _require_distinct(names: Sequence[str]) -> None:
+    seen = set()
+    for name in names:
+        if not name:
+            raise SettingError("a name is empty; write a group of nodes without spaces, as n1,n2")
+        if name in seen:
+            raise SettingError(f"{name:.40} is named twice; name each node once")
+        seen.add(name)
+
+
+def _require_known(names: Sequence[str], known: Collection[str]) -> None:
+    for name in names:
+        if name not in known:
+            raise SettingError(f"there is no node {name!r:.40}; the nodes are {','.join(known)}")
+
+
+def _row_of(verb: str) -> Verb:
+    if verb not in VERBS:
+        meant = suspected_name(verb[:40], VERBS)
+        hint = f"did you mean {meant!r}?" if meant else f"the faults are {', '.join(VERBS)}"
+        raise SettingError(f"there is no fault {verb!r:.40}; {hint}")
+    return VERBS[verb]
+
+
+def _misspelled(verb: str) -> SettingError:
+    return SettingError(f"write this fault as `{VERBS[verb].example}`, and a group as n1,n2")
