@@ -68,7 +68,6 @@ class CommitQueue:
         self._bytes_written = 0
         self._bytes_max = bytes_max
         self._next_group: list[QueuedCommit] = []
-        self._clock_s = asyncio.get_running_loop().time
         self._waits_since_s = self._last_took_s = 0.0
 
     def __bool__(self) -> bool:
@@ -82,8 +81,9 @@ class CommitQueue:
     @property
     def delay_s(self) -> float:
         """See `Engine.commit_delay_s`."""
-        waited_s = self._clock_s() - self._waits_since_s if self.queued_bytes else 0.0
-        return max(waited_s, self._last_took_s)
+        if not self.queued_bytes:
+            return self._last_took_s
+        return max(asyncio.get_running_loop().time() - self._waits_since_s, self._last_took_s)
 
     def add(self, batch: Batch, on_commit: OnCommit) -> None:
         """Gather a commit for the next group.
@@ -101,7 +101,7 @@ class CommitQueue:
                 f"{self.queued_bytes} bytes wait for the disk, the most is {self._bytes_max}"
             )
         if not self.queued_bytes:
-            self._waits_since_s = self._clock_s()
+            self._waits_since_s = asyncio.get_running_loop().time()
         self.queued_bytes += size
         self._next_group.append(QueuedCommit(batch, on_commit, size))
 
@@ -120,7 +120,7 @@ class CommitQueue:
         """Call the callback of each commit in a group, in order, with its error or None."""
         self._groups += None in errors
         if group:
-            now_s = self._clock_s()
+            now_s = asyncio.get_running_loop().time()
             self._last_took_s, self._waits_since_s = now_s - self._waits_since_s, now_s
         for commit, error in zip(group, errors, strict=True):
             self.queued_bytes -= commit.size

@@ -140,7 +140,7 @@ def test_a_claim_at_two_coordinators_has_at_most_one_winner(claim, bug, winners_
         return max(winners)
 
     with bug():
-        assert in_world(1, THREE, scenario) == winners_max
+        assert max(in_world(seed, THREE, scenario) for seed in (1, 2, 3)) == winners_max
 
 
 def test_a_minority_refuses_a_claim_whatever_its_quorum():

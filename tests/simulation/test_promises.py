@@ -69,12 +69,13 @@ def cut_off(world, side):
             world.network.cut(other, one, Cut.REFUSE)
 
 
-async def paused_in_its_read(world, first, second, command):
-    """Begin a command at `first`, and pause that node until `second` takes it for down."""
+async def paused_in_its_read(world, first, command):
+    """Begin a command at `first`, and pause that node until the others take it for down."""
     task = asyncio.create_task(say(world, first, command))
     await asyncio.sleep(0.0001)
     world.freeze(first)
-    await until(lambda: first not in world.node(second).view.reachable, within_s=10)
+    others = [world.node(name) for name in world.names if name != first]
+    await until(lambda: all(first not in node.view.reachable for node in others), within_s=10)
     return task
 
 
@@ -150,7 +151,7 @@ def test_an_increment_that_was_paused_undoes_no_persist(level):
     async def _(world, first, second, third):
         await say(world, first, "SET k 1000 PX 3000")
         until_s = world.loop.time() + 3.1
-        paused = await paused_in_its_read(world, first, second, "INCR k")
+        paused = await paused_in_its_read(world, first, "INCR k")
         assert await say(world, second, "PERSIST k") == 1
         await asyncio.sleep(until_s - world.loop.time())
         world.thaw(first)
@@ -252,7 +253,7 @@ def test_a_claim_that_lost_replaces_neither_the_winner_nor_its_expiry(claim, rea
             assert len(answers) < 10
             await asyncio.sleep(1 + 0.08 * len(answers))
             await say(world, first, "DEL k")
-            loser = await paused_in_its_read(world, first, second, claim.format("A"))
+            loser = await paused_in_its_read(world, first, claim.format("A"))
             assert await say(world, second, claim.format("B")) in ("OK", 1)
             expiry = await say(world, second, "PEXPIRETIME k")
             world.thaw(first)

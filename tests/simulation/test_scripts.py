@@ -19,7 +19,7 @@ async def race(world, nodes, before, loser, *winners):
     for attempt in range(10):  # it depends on the heartbeats whether the loser stores
         await asyncio.sleep(1 + 0.08 * attempt)
         await redis(world, first, "DEL k", before)
-        paused = await paused_in_its_read(world, first, second, loser)
+        paused = await paused_in_its_read(world, first, loser)
         for winner in winners:
             assert await say(world, second, winner) in (1, "OK")
         world.thaw(first)
