@@ -8,11 +8,12 @@ on while the sender is frozen or dead; what an end tells its protocol happens in
 import asyncio
 import zlib
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextvars import Context
 from functools import partial
+from typing import Protocol
 
-from chaos.simulation.links import PACKET_BYTES, Cut, Link
+from chaos.simulation.links import PACKET_BYTES, Cut, Link, Stream
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.process import Process
 from chaos.simulation.trace import Trace
@@ -37,6 +38,14 @@ Travelling = bytes | Mark
 _OF_NO_PROCESS = Context()
 
 
+class Tap(Protocol):
+    """Watches one end of a connection."""
+
+    def sent(self, data: bytes) -> None: ...
+    def received(self, data: bytes) -> None: ...
+    def closed(self) -> None: ...
+
+
 class Host:
     """A machine, with at most one process that uses the network.
 
@@ -46,6 +55,7 @@ class Host:
         powered: its kernel answers.
         listening: who accepts connections on a port.
         ends: of the connections that the process has.
+        follows: hosts whose disturbed streams also disturb the connections that this one dials.
     """
 
     def __init__(self, name: str) -> None:
@@ -54,6 +64,7 @@ class Host:
         self.powered = True
         self.listening: dict[int, ProtocolFactory] = {}
         self.ends: list[End] = []
+        self.follows: tuple[str, ...] = ()
         self._ports_used = 49151
 
     def next_port(self) -> int:
@@ -70,10 +81,13 @@ class Host:
 class Pipe:
     """One direction of a connection."""
 
-    def __init__(self, loop: VirtualLoop, link: Link, trace: Trace, name: str) -> None:
+    def __init__(
+        self, loop: VirtualLoop, link: Link, streams: Sequence[Stream], trace: Trace, name: str
+    ) -> None:
         self.receiver: End
         self.sender: End
         self.link = link
+        self.streams = streams
         self.bytes_under_way = 0
         self._loop = loop
         self._trace = trace
@@ -98,7 +112,11 @@ class Pipe:
     def _travel(self, item: Travelling) -> None:
         if self._broken and item is not RESET:
             return
-        self._queue.append((self._loop.time() + self.link.latency_s(), item))
+        due_s = self._loop.time() + self.link.latency_s()
+        for stream in self.streams:
+            if stream.delay_s:
+                due_s += stream.delay_s()
+        self._queue.append((due_s, item))
         if not self._waiting:
             self._wait()
 
@@ -121,11 +139,17 @@ class Pipe:
         self._waiting = False
         if not self._queue:
             return
-        if self.link.cut is Cut.STALL:
+        cut = self.link.cut
+        for stream in self.streams:
+            if stream.resets:
+                self.sender.reset()
+                return
+            cut = cut or stream.cut
+        if cut is Cut.STALL:
             self._waiting = True
             self.link.stalled.append(self._arrive)
             return
-        if self.link.cut is Cut.DROP:
+        if cut is Cut.DROP:
             self._trace.mark(f"{self._name} lost")
             self.stop()
             return
@@ -142,6 +166,7 @@ class End(asyncio.Transport):
     Attributes:
         process: whose protocol this is.
         gone: the protocol was told, or never will be, that the connection is over.
+        tap: is told what passes.
     """
 
     def __init__(
@@ -157,6 +182,7 @@ class End(asyncio.Transport):
         super().__init__({"sockname": tuple(here), "peername": tuple(there)})
         self.process = process
         self.gone = False
+        self.tap: Tap | None = None
         self._loop = loop
         self._host = host
         self._out = out
@@ -179,6 +205,14 @@ class End(asyncio.Transport):
         protocol.connection_made(self)
         self._pump_soon()
 
+    def uses(self, stream: Stream) -> bool:
+        """Whether it writes to that stream."""
+        return any(stream is own for own in self._out.streams)
+
+    def set_extra_info(self, name: str, value: object) -> None:
+        """What `get_extra_info` returns for that name."""
+        self._extra[name] = value  # type: ignore[attr-defined]
+
     # -- what a protocol calls ---------------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -186,6 +220,8 @@ class End(asyncio.Transport):
             raise TypeError(f"bytes wanted, got {type(data).__name__}")
         if data and not self._closing:
             self._out.send(bytes(data))
+            if self.tap:
+                self.tap.sent(bytes(data))
             self._pause_writing()
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview]) -> None:
@@ -268,6 +304,11 @@ class End(asyncio.Transport):
         self._closing = True
         self._lose(error)
 
+    def reset(self) -> None:
+        """Something between the two ends resets the connection for both."""
+        for end in (self, self._out.receiver):
+            end.break_off(ConnectionResetError("connection reset by peer"))
+
     def vanish(self, *, silent: bool) -> None:
         """The process is dead, and with it, unless `silent`, its side of the connection is over."""
         if not self.gone:
@@ -298,6 +339,8 @@ class End(asyncio.Transport):
             self._in.bytes_under_way -= len(data)
             self._trace.mark(f"{self._name} {len(data)} {zlib.crc32(data):08x}")
             self._in.sender.drained()
+            if self.tap:
+                self.tap.received(data)
             self._tell(self._protocol.data_received, data)
             self._pump_soon()
         elif self._finished:
@@ -339,4 +382,6 @@ class End(asyncio.Transport):
             self._in_process(self._say_lost, error)
 
     def _say_lost(self, error: Exception | None) -> None:
+        if self.tap:
+            self.tap.closed()
         self._protocol.connection_lost(error)

@@ -47,6 +47,23 @@ class Weather:
     split_share: float = 0.05
 
 
+@dataclass(slots=True)
+class Stream:
+    """The requests, or the replies, on the connections that one host dials to another.
+
+    This is what a proxy between them can disturb. A `Link` is all bytes in one direction.
+
+    Attributes:
+        cut: how it is cut, None if it is open. Only `REFUSE` keeps a connection from being made.
+        delay_s: returns how much later the next bytes arrive; None if they are not delayed.
+        resets: bytes that arrive are lost, and their connection is reset.
+    """
+
+    cut: Cut | None = None
+    delay_s: Callable[[], float] | None = None
+    resets: bool = False
+
+
 class Bottleneck:
     """A thin line that links share. Connections take turns packet by packet, as TCP's about do."""
 

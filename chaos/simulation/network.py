@@ -15,7 +15,7 @@ import random
 from collections.abc import Container, Iterable, Iterator
 
 from chaos.simulation.connection import End, Host, Pipe
-from chaos.simulation.links import Bottleneck, Cut, Link, Weather
+from chaos.simulation.links import Bottleneck, Cut, Link, Stream, Weather
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.process import Process
 from chaos.simulation.trace import Trace
@@ -40,6 +40,7 @@ class Network:
         self._bytes_per_s = math.inf
         self._hosts: dict[str, Host] = {}
         self._links: dict[tuple[str, str], Link] = {}
+        self._streams: dict[tuple[str, str], tuple[Stream, Stream]] = {}
 
     def host(self, name: str) -> Host:
         """The machine of that name."""
@@ -53,6 +54,10 @@ class Network:
             self._links[source, target] = link
             self._limit(link)
         return link
+
+    def streams(self, dialler: str, listener: str) -> tuple[Stream, Stream]:
+        """The requests and the replies on the connections that `dialler` makes to `listener`."""
+        return self._streams.setdefault((dialler, listener), (Stream(), Stream()))
 
     def limit_rates(self, bytes_per_s: float) -> None:
         """Give each link this rate from now on, also those of machines that come later."""
@@ -115,6 +120,20 @@ class Network:
                 self.link(other, host).changed_s = self.loop.time()
                 self.loop.call_later(self.link(other, host).latency_s(), end.break_off, error)
 
+    def cut_stream(self, stream: Stream, mode: Cut | None) -> None:
+        """Cut a stream or open it. As with Toxiproxy, the end of a drop resets its connections."""
+        before, stream.cut = stream.cut, mode
+        if before is mode:
+            return
+        if mode is Cut.REFUSE or before is Cut.DROP:
+            for host in self._hosts.values():
+                for end in host.ends:
+                    if end.uses(stream):
+                        end.reset()
+        if before is Cut.STALL:
+            for link in self._links.values():
+                self._release(link)
+
     def _ends_between(self, host: str, other: str) -> Iterator[End]:
         for end in self.host(host).ends:
             if end.get_extra_info("peername")[0] == other:
@@ -123,25 +142,32 @@ class Network:
     def _reopen(self, link: Link) -> None:
         if link.cut is not None:
             link.cut, link.changed_s = None, self.loop.time()
+        self._release(link)
+
+    def _release(self, link: Link) -> None:
         stalled, link.stalled = link.stalled, []
         for arrive in stalled:
             self.loop.call_later(link.latency_s(), arrive)
 
     # -- connections -------------------------------------------------------------------------------
 
-    async def connect(self, source: Host, address: Address, factory: ProtocolFactory) -> None:
-        """Dial; see `Wire.dial`. Runs in the dialling process."""
+    async def connect(self, source: Host, address: Address, factory: ProtocolFactory) -> End:
+        """Dial, and return the caller's end; see `Wire.dial`. Runs in the dialling process."""
         process = source.process
         assert process is not None
         there, back = self.link(source.name, address.host), self.link(address.host, source.name)
         await self._pass((there, back), self.host(address.host))
         target = self.host(address.host)
         accept = target.listening.get(address.port)
-        if target.process is None or accept is None:
+        pairs = [self.streams(name, address.host) for name in (source.name, *source.follows)]
+        requests, replies = zip(*pairs, strict=True)
+        is_refused = any(stream.cut is Cut.REFUSE for stream in requests)
+        if target.process is None or accept is None or is_refused:
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"nobody listens on {address}")
         near = Address(source.name, source.next_port())
         name = f"{near}>{address}"
-        out, back_in = self._pipe(there, name), self._pipe(back, f"{address}>{near}")
+        out = Pipe(self.loop, there, requests, self.trace, name)
+        back_in = Pipe(self.loop, back, replies, self.trace, f"{address}>{near}")
         client = End(self.loop, process, source, out, near, address, self.trace)
         server = End(self.loop, target.process, target, back_in, address, near, self.trace)
         out.sender, out.receiver = client, server
@@ -152,6 +178,7 @@ class Network:
         accepting = target.process.context
         self.loop.call_soon(lambda: server.join(out, accept()), context=accepting)
         client.join(back_in, factory())
+        return client
 
     async def _pass(self, links: Iterable[Link], target: Host) -> None:
         """Wait until one packet has gone there and one back."""
@@ -164,9 +191,6 @@ class Network:
                 if self.loop.time() >= give_up_s:
                     raise TimeoutError(errno.ETIMEDOUT, f"no answer from {target.name}")
                 await asyncio.sleep(DIAL_AGAIN_S)
-
-    def _pipe(self, link: Link, name: str) -> Pipe:
-        return Pipe(self.loop, link, self.trace, name)
 
 
 class HostWire:

@@ -16,7 +16,7 @@ import contextlib
 import math
 import random
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeVar
@@ -188,6 +188,7 @@ class World:
         slept_s: how long all machines were suspended together. The loop's clock has not counted it.
         short_since_s: the true time at which a disk first lacked space.
         placements: all that any node has used, by the birth of their cluster and their epoch.
+        on_start: awaited in the process of each node that has started, before it has joined.
     """
 
     def __init__(
@@ -208,6 +209,7 @@ class World:
         )
         self.counts: Counter[str] = Counter()
         self.placements: dict[tuple[int, int], set[Fact]] = {}
+        self.on_start: list[Callable[[Machine, Wire], Awaitable[None]]] = []
         self.slept_s = 0.0
         self.short_since_s = math.inf
         self._crashes = self.rng("crashes")
@@ -286,6 +288,8 @@ class World:
             machine.api = Api(machine.node)
             machine.node.view.on_placement.append(lambda: self._note_placement(machine))
             await machine.node.start()
+            for started in self.on_start:
+                await started(machine, wire)
 
         machine.gave_up = None
         try:

@@ -182,6 +182,12 @@ class Listener:
             return b""
 
 
+MakeListener = Callable[
+    [Callable[[], asyncio.Protocol], int, Callable[[], ssl.SSLContext | None] | None], Listener
+]
+"""`Listener`, or what the simulation puts in its place."""
+
+
 def _keep_alive(port: socket.socket) -> None:
     """Switch on TCP keepalive, which accepted connections inherit."""
     port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

@@ -4,7 +4,7 @@ import asyncio
 
 from dynamo.api.api import Api
 from dynamo.core.metrics import Count, Gauge
-from dynamo.net.listener import Listener
+from dynamo.net.listener import Listener, MakeListener
 from dynamo.net.ports import redis_port
 from dynamo.resp.commands.command import ConnectionTotals
 from dynamo.resp.connection import ConnectionRegistry, RedisConnection
@@ -18,20 +18,23 @@ class RespServer:
         totals: counters over all its connections.
     """
 
-    def __init__(self, api: Api, clients: ConnectionRegistry, backlog: int) -> None:
+    def __init__(
+        self, api: Api, clients: ConnectionRegistry, backlog: int, listener: MakeListener = Listener
+    ) -> None:
         """Create the server on the running event loop; `start` begins to listen.
 
         Args:
             api: what is served.
             clients: the connections of all front ends; whoever owns them ends them.
             backlog: the most connections that wait to be accepted.
+            listener: makes the port.
         """
         self.totals = totals = ConnectionTotals(started_s=asyncio.get_running_loop().time())
         self._failover = SentinelFailover(
             api, lambda: [one for one in clients.open if isinstance(one, RedisConnection)]
         )
         self._port = redis_port(api.config)
-        self._listener = Listener(lambda: RedisConnection(api, clients, totals), backlog, api.tls)
+        self._listener = listener(lambda: RedisConnection(api, clients, totals), backlog, api.tls)
         api.admin.statistics.add(
             [
                 Gauge("redis_connections", "connections of Redis clients", lambda: totals.open),

@@ -8,7 +8,7 @@ from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import ClientConnections
 from dynamo.http.server.connection import HttpConnection
 from dynamo.http.server.shedding import OverloadReplies
-from dynamo.net.listener import Listener
+from dynamo.net.listener import Listener, MakeListener
 from dynamo.net.open_files import CLIENTS_MOST, ClientFileBudget
 from dynamo.net.ports import http_port
 
@@ -21,19 +21,22 @@ class HttpServer:
         connections: of clients.
     """
 
-    def __init__(self, api: Api, clients: ClientFileBudget = CLIENTS_MOST) -> None:
+    def __init__(
+        self, api: Api, clients: ClientFileBudget = CLIENTS_MOST, listener: MakeListener = Listener
+    ) -> None:
         """Create the server on the running event loop; `start` begins to listen.
 
         Args:
             api: what is served.
             clients: how many may connect.
+            listener: makes the port.
         """
         self._port = http_port(api.config)
         self._clients = clients
         self.dispatcher = Dispatcher(api, self._own_metrics())
         self.connections = ClientConnections(clients.connections_max)
         self._overload_replies = OverloadReplies(self.dispatcher)
-        self._listener = Listener(self._new_connection, clients.backlog, api.tls)
+        self._listener = listener(self._new_connection, clients.backlog, api.tls)
 
     def _own_metrics(self) -> tuple[Metric, ...]:
         return (

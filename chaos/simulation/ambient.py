@@ -1,0 +1,110 @@
+"""Gives unchanged code the clocks and the randomness of a world.
+
+The seal refuses these functions, since a node gets them as arguments. An application calls them
+directly. time-machine replaces the wall clock in C, which reaches `datetime.now`. The other
+functions are replaced in their modules, and in each module that has imported them by name.
+"""
+
+import os
+import random
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import lru_cache
+from typing import Any, Final
+
+import time_machine
+
+from chaos.simulation.world import EPOCH_MS, World
+
+_UPTIME_S: Final = 1000.0
+"""Where the monotonic clocks begin. Code takes 0 for "never"."""
+
+_in_force = threading.local()
+
+
+def _stand_in(
+    original: Callable[..., Any], simulated: Callable[..., object]
+) -> Callable[..., object]:
+    """A module that is imported during one run keeps this, so it must serve later runs too."""
+
+    def stand_in(*args: object) -> object:
+        return simulated(*args) if hasattr(_in_force, "loop") else original(*args)
+
+    return stand_in
+
+
+def _now_s() -> float:
+    return float(_UPTIME_S + _in_force.loop.time())
+
+
+_CLOCKS: Final = ("monotonic", "perf_counter", "process_time")
+_SIMULATED: Final[dict[Any, Callable[..., object]]] = {
+    **{getattr(time, name): _now_s for name in _CLOCKS},
+    **{getattr(time, f"{name}_ns"): lambda: int(_now_s() * 1e9) for name in _CLOCKS},
+    os.urandom: lambda size: _in_force.rng.randbytes(size),
+}
+_STAND_INS: Final = {id(real): _stand_in(real, ours) for real, ours in _SIMULATED.items()}
+
+# As they are outside the seal. The functions of `random` share a generator, which gets a seed.
+_UNSEALED: Final[list[tuple[object, str, object]]] = [
+    *((time, name, getattr(time, name)) for name in ("time", "time_ns")),
+    *((random, name, getattr(random, name)) for name in random.__all__),
+    *((time, real.__name__, _STAND_INS[id(real)]) for real in _SIMULATED if real is not os.urandom),
+    (os, "urandom", _STAND_INS[id(os.urandom)]),
+    (random, "_urandom", _STAND_INS[id(os.urandom)]),
+]
+_SEED: Final = random.Random.seed
+
+_TEST_RUNNERS: Final = ("_pytest", "pytest", "xdist", "execnet")
+
+
+@contextmanager
+def replaced(owner: object, name: str, value: object) -> Iterator[None]:
+    """Set an attribute until the block ends."""
+    own = vars(owner)
+    was_own, before = name in own, own.get(name)
+    setattr(owner, name, value)
+    try:
+        yield
+    finally:
+        if was_own:
+            setattr(owner, name, before)
+        else:
+            delattr(owner, name)
+
+
+@contextmanager
+def ambient(world: World) -> Iterator[None]:
+    """Until the block ends, time in this thread is the world's, and randomness is its seed's."""
+    rng = world.rng("application")
+
+    def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:  # noqa: ANN401
+        _SEED(generator, rng.getrandbits(64) if a is None else a, version)
+
+    with ExitStack() as undo:
+        for owner, name, value in (*_UNSEALED, *_imported_by_name(len(sys.modules))):
+            undo.enter_context(replaced(owner, name, value))
+        undo.enter_context(replaced(random.Random, "seed", seed))
+        undo.enter_context(replaced(_in_force, "loop", world.loop))
+        undo.enter_context(replaced(_in_force, "rng", rng))
+        undo.callback(random.setstate, random.getstate())
+        random.seed(rng.getrandbits(64))
+        wall = undo.enter_context(time_machine.travel(0, tick=False))
+        undo.enter_context(
+            replaced(wall, "time_ns", lambda: EPOCH_MS * 10**6 + int(world.true_s() * 1e9))
+        )
+        yield
+
+
+@lru_cache(1)
+def _imported_by_name(_modules_count: int) -> list[tuple[object, str, object]]:
+    return [
+        (module, name, _STAND_INS[id(value)])
+        for module_name, module in list(sys.modules.items())
+        if type(module) is type(sys) and not module_name.startswith(_TEST_RUNNERS)
+        for name, value in vars(module).items()
+        if id(value) in _STAND_INS
+    ]

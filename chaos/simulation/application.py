@@ -1,0 +1,203 @@
+"""Runs unchanged asyncio code as an application beside the nodes of a world.
+
+    serve_clients(world)
+    await world.start_all()
+    with application(world) as app, app.on("client"):
+        async with Client([url("n1")]) as client: ...
+
+The loop's functions for connections and servers lead into the simulated network, so any library
+that is built on them works. A socket object can be made and bound, which aiohttp does before it
+hands one to the loop, but it never carries a byte. Threads and other addresses raise `Escaped`.
+"""
+
+import asyncio
+import errno
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+import aiohttp.connector
+from aiohttp.resolver import ThreadedResolver
+
+from chaos.simulation.ambient import ambient, replaced
+from chaos.simulation.connection import End, Host, Tap
+from chaos.simulation.process import Process, process_in
+from chaos.simulation.sockets import SimulatedServer, SocketInfo
+from chaos.simulation.world import World
+from dynamo.client.network.names import NameResolver
+from dynamo.core.ids import Address
+from dynamo.rpc.wire import ProtocolFactory
+
+CLIENT: Final = "client"
+"""The host on which an application runs unless it says otherwise."""
+
+_LOOPBACK: Final = "127.0.0.1"
+_OWN_NAMES: Final = frozenset({_LOOPBACK, "localhost", "::1", "0.0.0.0", "::", "", None})
+_SOCKET_IO: Final = ("connect", "connect_ex", "accept", "sendto")
+_NEW_SOCKET: Final = socket.socket.__init__
+
+_host_name: ContextVar[str] = ContextVar("host", default=CLIENT)
+
+
+class Application:
+    """The hosts of an application. They share one loopback interface for its own servers.
+
+    Attributes:
+        watch: is called with each address of a node that is dialled, before the attempt. It
+            returns a tap for the connection, which is closed if the attempt fails.
+    """
+
+    def __init__(self, world: World) -> None:
+        self.watch: Callable[[Address], Tap] | None = None
+        self._world = world
+        self._addresses: WeakKeyDictionary[socket.socket, Address] = WeakKeyDictionary()
+        self._servers: dict[int, Host] = {}
+
+    @contextmanager
+    def on(self, host: str) -> Iterator[None]:
+        """The block runs on this host, and so do the tasks and servers that it starts."""
+        token = _host_name.set(host)
+        try:
+            yield
+        finally:
+            _host_name.reset(token)
+
+    @contextmanager
+    def beside(self, node: str) -> Iterator[None]:
+        """As `on`, for a host that reaches only what this node reaches."""
+        host = self._world.network.host(f"{CLIENT}-at-{node}")
+        host.follows = (CLIENT, node)
+        with self.on(host.name):
+            yield
+
+    def _host(self) -> Host:
+        network = self._world.network
+        host = network.host(_host_name.get())
+        if host.process is None:
+            network.boot(Process(self._world.loop, host.name))
+        return host
+
+    # -- in the place of the loop's methods ------------------------------------------------------
+
+    async def create_connection(
+        self,
+        protocol_factory: ProtocolFactory,
+        host: str | None = None,
+        port: int | str = 0,
+        *,
+        sock: socket.socket | None = None,
+        ssl: object = None,
+        **_: object,
+    ) -> tuple[End, asyncio.BaseProtocol]:
+        if sock is not None:
+            host, port = self._addresses.get(sock, ("an open socket", 0))
+            sock.close()
+        port, tap = int(port), None
+        if host in _OWN_NAMES and port in self._servers and not ssl:
+            address = Address(self._servers[port].name, port)
+        elif host is not None and host in self._world.machines and not ssl:
+            address = Address(host, port)
+            tap = self.watch(address) if self.watch else None
+        else:
+            raise self._world.loop.seal.refuse(f"a {'TLS ' * bool(ssl)}connection to {host}:{port}")
+        try:
+            end = await self._world.network.connect(self._host(), address, protocol_factory)
+        except BaseException:
+            if tap:
+                tap.closed()
+            raise
+        end.tap = tap
+        end.set_extra_info("socket", SocketInfo(end.get_extra_info("sockname"), address))
+        return end, end.get_protocol()
+
+    async def create_server(
+        self,
+        protocol_factory: ProtocolFactory,
+        host: object = None,
+        port: int | str | None = 0,
+        *,
+        sock: socket.socket | None = None,
+        ssl: object = None,
+        **_: object,
+    ) -> SimulatedServer:
+        if ssl:
+            raise self._world.loop.seal.refuse("a server with TLS")
+        if sock is not None:
+            port = self._addresses.get(sock, Address("", 0)).port
+            sock.close()
+        port = self._free_port(int(port or 0))
+        self._servers[port] = self._host()
+        return SimulatedServer(self._host(), Address(_LOOPBACK, port), protocol_factory)
+
+    def _free_port(self, wanted: int) -> int:
+        if wanted in self._servers and wanted in self._servers[wanted].listening:
+            raise OSError(errno.EADDRINUSE, f"port {wanted} is in use")
+        return wanted or self._world.network.host(CLIENT).next_port()
+
+    async def getaddrinfo(
+        self, host: str | bytes | None, port: int | str | None, **_: object
+    ) -> list[tuple[Any, ...]]:
+        name = host.decode() if isinstance(host, bytes) else host
+        address = (_LOOPBACK if name in _OWN_NAMES else name, int(port or 0))
+        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", address)]
+
+    async def sock_connect(self, sock: socket.socket, address: tuple[Any, ...]) -> None:
+        self._addresses[sock] = Address(*address[:2])  # `create_connection` dials it
+
+    def run_in_executor(
+        self, _executor: object, work: Callable[..., object], *args: object
+    ) -> asyncio.Future[object]:
+        """A node's threads only compute, so their work is done at once."""
+        process = process_in(None)
+        if process is None or process.name not in self._world.machines:
+            raise self._world.loop.seal.refuse("a thread")
+        done = self._world.loop.create_future()
+        done.set_result(work(*args))
+        return done
+
+    def replacements(self) -> Iterator[tuple[object, str, object]]:
+        """The attributes that lead a program here: owner, name and new value."""
+        loop = self._world.loop
+        for method in (
+            self.create_connection,
+            self.create_server,
+            self.getaddrinfo,
+            self.sock_connect,
+            self.run_in_executor,
+        ):
+            yield loop, method.__name__, method
+
+        def bind(sock: socket.socket, address: tuple[Any, ...]) -> None:
+            self._addresses[sock] = Address(_LOOPBACK, self._free_port(address[1]))
+
+        yield socket.socket, "__init__", _NEW_SOCKET
+        yield socket.socket, "bind", bind
+        yield socket.socket, "listen", lambda *_: None
+        yield socket.socket, "getsockname", lambda sock: self._addresses.get(sock, (_LOOPBACK, 0))
+        for name in _SOCKET_IO:
+            yield (
+                socket.socket,
+                name,
+                loop.seal.guard(f"socket.{name}", getattr(socket.socket, name)),
+            )
+        # These two resolvers do not ask the loop: one has threads, and aiohttp prefers aiodns.
+        yield (
+            NameResolver,
+            "resolve",
+            lambda _, *args, **kw: ThreadedResolver().resolve(*args, **kw),
+        )
+        yield aiohttp.connector, "DefaultResolver", ThreadedResolver
+
+
+@contextmanager
+def application(world: World) -> Iterator[Application]:
+    """Until the block ends, the network, clocks and randomness of this thread are the world's."""
+    app = Application(world)
+    with ExitStack() as undo:
+        undo.enter_context(ambient(world))
+        for owner, name, value in app.replacements():
+            undo.enter_context(replaced(owner, name, value))
+        yield app

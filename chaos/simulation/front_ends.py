@@ -1,0 +1,62 @@
+"""Lets the nodes of a world serve HTTP and the Redis protocol on the simulated network."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from chaos.simulation.world import Machine, World
+from dynamo.core.ids import Address
+from dynamo.http.server.server import HttpServer
+from dynamo.net.listener import Listener
+from dynamo.net.open_files import CLIENTS_MOST
+from dynamo.resp.server import RespServer
+from dynamo.rpc.wire import ListeningPort, Wire
+
+HTTP_PORT: Final = 8098
+REDIS_PORT: Final = 6379
+
+
+def serve_clients(world: World) -> None:
+    """Each node that starts from now on opens its ports, as `dynamo serve` does."""
+    settings = replace(world.options.settings, http_port=HTTP_PORT, redis_port=REDIS_PORT)
+    world.options = replace(world.options, settings=settings)
+    world.on_start.append(_open_ports)
+
+
+def url(node: str) -> str:
+    """The HTTP address of a node, for code inside `application`."""
+    return f"http://{node}:{HTTP_PORT}"
+
+
+def redis_url(node: str) -> str:
+    """Its address for Redis clients; the same port answers as a Sentinel."""
+    return f"redis://{node}:{REDIS_PORT}"
+
+
+async def _open_ports(machine: Machine, wire: Wire) -> None:
+    node, api = machine.node, machine.api
+    assert node is not None
+    assert api is not None
+    listener = partial(_SimulatedListener, wire)
+    http = HttpServer(api, CLIENTS_MOST, listener)
+    node.servers += [http, RespServer(api, http.connections, CLIENTS_MOST.backlog, listener)]
+    for server in node.servers:
+        await server.start()
+
+
+class _SimulatedListener(Listener):
+    def __init__(
+        self, wire: Wire, protocol: Callable[[], asyncio.Protocol], backlog: int, _tls: object
+    ) -> None:
+        super().__init__(protocol, backlog)
+        self._listen = partial(wire.listen, factory=protocol)
+        self._port: ListeningPort | None = None
+
+    async def open(self, address: Address) -> None:
+        self._port = await self._listen(address)
+
+    async def close(self) -> None:
+        if self._port is not None:
+            self._port.close()

@@ -1,0 +1,188 @@
+"""Unchanged libraries reach the nodes of a world, and its clocks and randomness."""
+
+import asyncio
+import os
+import random
+import socket
+import time
+import uuid
+from datetime import UTC, datetime
+from random import randrange
+from time import monotonic
+
+import aiohttp
+import httpx
+import pytest
+import redis.asyncio as redis
+from aiohttp import test_utils, web
+
+from chaos.model import links
+from chaos.model.faults import ClockOff, Cut, Disturbed, Killed, Paused
+from chaos.model.links import CutKind, Link, Stream
+from chaos.simulation.application import CLIENT, application
+from chaos.simulation.faults import WorldFaults
+from chaos.simulation.front_ends import redis_url, serve_clients, url
+from chaos.simulation.loop import simulate
+from chaos.simulation.seal import Escaped
+from chaos.simulation.world import EPOCH_MS, Options, World
+from dynamo import Client
+
+
+def in_application(program, seed=0):
+    async def main(loop):
+        world = World(loop, seed, Options(partitions=8))
+        serve_clients(world)
+        await world.start_all()
+        with application(world) as app:
+            return await program(world, app)
+
+    return simulate(main)
+
+
+async def status(node, method="GET", path="/ping"):
+    """The status, or the kind of error."""
+    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=1)) as http:
+        try:
+            async with http.request(method, url(node) + path, json=1) as answer:
+                return answer.status
+        except (aiohttp.ClientError, TimeoutError) as error:
+            return type(error)
+
+
+def test_four_libraries_reach_the_nodes():
+    large = b"a" * 300_000  # compressed in a thread, outside the simulation
+
+    async def program(world, app):
+        async with Client([url("n1")]) as client:
+            await client.bucket("b").put("k", large)
+        assert await status("n2", path="/buckets/b/keys/k") == 200
+        async with httpx.AsyncClient(verify=False, trust_env=False) as http:
+            for _ in range(2):
+                assert (await http.get(url("n3") + "/buckets/b/keys/k")).content == large
+        async with redis.from_url(redis_url("n1")) as store:
+            assert await store.incr("n") == 1
+        sentinel = redis.Sentinel([("n2", 6379)])
+        async with sentinel.master_for(world.cluster.name) as store:
+            assert await store.incr("n") == 2
+        await sentinel.sentinels[0].aclose()
+
+    in_application(program)
+
+
+def test_an_application_serves_its_own_clients():
+    async def hello(request):
+        return web.Response(text=str(await status("n1")))
+
+    async def echo(reader, writer):
+        writer.write(await reader.readline())
+        writer.close()
+
+    async def program(world, app):
+        shop = web.Application()
+        shop.router.add_get("/", hello)
+        async with test_utils.TestClient(test_utils.TestServer(shop)) as browser:
+            assert await (await browser.get("/")).text() == "200"
+        async with await asyncio.start_server(echo, "localhost", 8080):
+            reader, writer = await asyncio.open_connection("127.0.0.1", 8080)
+            writer.write(b"hello\n")
+            assert await reader.read() == b"hello\n"
+            writer.close()
+        with pytest.raises(ConnectionRefusedError):
+            await asyncio.open_connection("127.0.0.1", 8080)
+
+    in_application(program)
+
+
+def test_clocks_and_randomness_follow_from_the_seed():
+    async def program(world, app):
+        began_s = monotonic()
+        await asyncio.sleep(5)
+        assert monotonic() - began_s == pytest.approx(5)
+        assert datetime.now(UTC).timestamp() == pytest.approx(EPOCH_MS / 1000 + 5, abs=3, rel=0)
+        drawn = uuid.uuid4(), os.urandom(4), randrange(10**9), random.Random().random()
+        return time.time(), time.perf_counter(), *drawn
+
+    first, again, other = (in_application(program, seed) for seed in (1, 1, 2))
+    assert first == again
+    assert all(a != b for a, b in zip(first[2:], other[2:], strict=True))
+    assert time.time() > EPOCH_MS / 1000 + 10**6
+    assert monotonic is time.monotonic
+
+
+async def blocking_socket():
+    with socket.socket() as sock:
+        sock.connect(("n1", 8098))
+
+
+@pytest.mark.parametrize(
+    "escape",
+    [
+        lambda: asyncio.to_thread(print),
+        lambda: asyncio.open_connection("elsewhere.invalid", 80),
+        blocking_socket,
+    ],
+)
+def test_threads_and_other_sockets_are_refused(escape):
+    async def program(world, app):
+        await escape()
+
+    with pytest.raises(Escaped):
+        in_application(program)
+
+
+def cut(ways, kind=CutKind.DROP):
+    return Cut(ways=ways, kind=kind, said="a cut")
+
+
+@pytest.mark.parametrize("kind", list(CutKind))
+def test_a_client_beside_a_node_is_on_its_side(kind):
+    async def program(world, app):
+        async with WorldFaults(world).broken(cut(links.isolate("n1", world.names), kind)):
+            assert await status("n2") == 200
+            with app.beside("n1"):
+                assert await status("n1") == 200
+                assert await status("n2") != 200
+        with app.beside("n1"):
+            assert await status("n2") == 200
+        await world.all_well()
+
+    in_application(program)
+
+
+RESET = {Link(CLIENT, "n1"): [links.reset_peer(Stream.DOWNSTREAM)]}
+
+
+@pytest.mark.parametrize(
+    ("fault", "error"),
+    [
+        (cut(links.replies_only(links.one_way(["n1"], [CLIENT]))), TimeoutError),
+        (Disturbed(kind="reset", toxics=RESET, said="a reset"), aiohttp.ClientOSError),
+    ],
+)
+def test_a_write_whose_reply_is_lost_is_stored(fault, error):
+    async def program(world, app):
+        async with WorldFaults(world).broken(fault):
+            assert await status("n1", "PUT", "/buckets/b/keys/k") is error
+        assert await status("n1", path="/buckets/b/keys/k") == 200
+
+    in_application(program)
+
+
+def test_faults_overlap_and_end():
+    async def program(world, app):
+        faults = WorldFaults(world)
+        async with faults.broken(Paused(node="n1")):
+            async with faults.broken(Killed(nodes=("n1",))):
+                assert await status("n1") is aiohttp.ClientConnectorError
+            assert await status("n1") is TimeoutError
+        assert await status("n1") == 200
+        async with faults.broken(ClockOff(node="n2", offset_s=30)):
+            assert world.node("n2").wall_ms() - world.node("n3").wall_ms() == 30_000
+        assert world.node("n2").wall_ms() == world.node("n3").wall_ms()
+        toxics = {Link(CLIENT, "n2"): [links.latency(Stream.DOWNSTREAM, 500)]}
+        async with faults.broken(Disturbed(kind="latency", toxics=toxics, said="a delay")):
+            began_s = monotonic()
+            assert await status("n2") == 200
+            assert monotonic() - began_s >= 0.5
+
+    in_application(program)
