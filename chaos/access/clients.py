@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from random import Random
-from typing import Final, Self, cast
+from typing import Final, Self, TypedDict, cast
 
 import msgspec
 
@@ -278,9 +278,7 @@ class LabClient:
         door = self._bucket(node, mode, bucket, on_receipt)
         if mode.conflicts.is_datatype:
             return await self._merged(asked, door, mode)
-        work = door.get(
-            key, r=mode.r, sloppy_quorum=mode.sloppy, session=self._session(mode, bucket)
-        )
+        work = door.get(key, session=self._session(mode, bucket), **_to_read(mode))
         return await self._shown(asked, work)
 
     async def add(
@@ -314,12 +312,12 @@ class LabClient:
             note=note,
         )
         door = self._bucket(node, mode, bucket)
-        how = UpdateOptions(w=mode.w, dw=mode.w, sloppy_quorum=mode.sloppy)
+        how = UpdateOptions(**_to_write(mode))
         if mode.conflicts is Conflicts.SET:
             return await self._done(asked, door.set(key).add(name, **how))
         if ttl_s is None:
             return await self._done(asked, door.counter(key).increment(by, **how))
-        how |= UpdateOptions(ttl_s=ttl_s, r=mode.r, pw=1)
+        how |= UpdateOptions(ttl_s=ttl_s, r=mode.r, pw=mode.pw or 1)
         try:
             shown = (str(await door.counter(key).increment(by, **how)),)
         except DynamoError as error:
@@ -382,9 +380,7 @@ class LabClient:
         )
         context = _context(based_on)
         door = self._bucket(node, mode, bucket, on_receipt)
-        options: PutOptions = {"w": mode.w, "sloppy_quorum": mode.sloppy, "ttl_s": ttl_s}
-        options["session"] = self._session(mode, bucket)
-        options["dw"] = mode.w  # else the bucket's own holds, a quorum however small `w` is
+        options = PutOptions(ttl_s=ttl_s, session=self._session(mode, bucket), **_to_write(mode))
         if returning:
             shows = door.put_returning(
                 key, value, context=context, if_none_match=if_none_match, **options
@@ -431,10 +427,9 @@ class LabClient:
             key,
             context=based_on.context,
             r=mode.r,
-            w=mode.w,
-            dw=mode.w,
-            sloppy_quorum=mode.sloppy,
+            pr=mode.pr or None,
             session=self._session(mode, bucket),
+            **_to_write(mode),
         )
         return await self._done(asked, work)
 
@@ -453,7 +448,7 @@ class LabClient:
             intended_s=None,
             note=TOUCH,
         )
-        how = UpdateOptions(r=mode.r, w=mode.w, dw=mode.w, ttl_s=ttl_s, sloppy_quorum=mode.sloppy)
+        how = UpdateOptions(r=mode.r, pr=mode.pr or None, ttl_s=ttl_s, **_to_write(mode))
         try:
             is_there = await self._bucket(node, mode, bucket).touch(key, **how)
         except DynamoError as error:
@@ -516,7 +511,7 @@ class LabClient:
         """The reply to a read of a data type: the number of a counter, or the members of a set."""
         key = door.counter if mode.conflicts is Conflicts.COUNTER else door.set
         try:
-            found = await key(asked.key).get(r=mode.r, sloppy_quorum=mode.sloppy)
+            found = await key(asked.key).get(**_to_read(mode))
         except DynamoError as error:
             return self._failed(asked, error)
         value = found.value
@@ -546,6 +541,28 @@ class LabClient:
             acks=_acks(error) if asked.is_write and status is not None else None,
         )
         return Reply(index=asked.index, outcome=outcome)
+
+
+class _ToRead(TypedDict):
+    r: int
+    pr: int | None
+    sloppy_quorum: bool
+
+
+class _ToWrite(TypedDict):
+    w: int
+    dw: int
+    pw: int | None
+    sloppy_quorum: bool
+
+
+def _to_read(mode: Mode) -> _ToRead:
+    return _ToRead(r=mode.r, pr=mode.pr or None, sloppy_quorum=mode.sloppy)
+
+
+def _to_write(mode: Mode) -> _ToWrite:
+    # Without `dw` the bucket's own holds, a quorum however small `w` is.
+    return _ToWrite(w=mode.w, dw=mode.w, pw=mode.pw or None, sloppy_quorum=mode.sloppy)
 
 
 def _context(reply: Reply | None) -> Context | None:

@@ -24,6 +24,8 @@ MODES = (
     Mode(r=1, w=3, sloppy=False),
 )
 
+OF_PRIMARIES = Mode(r=2, w=2, sloppy=True, pr=2, pw=2)
+
 
 def halves(
     cuts: Sequence[str],
@@ -58,7 +60,8 @@ class HalfSplit(Experiment):
     hypothesis = (
         "Each request chooses its availability in a network split. A strict quorum is answered only"
         " where enough primaries of the key are on the client's side, a sloppy one wherever there"
-        " are enough nodes. Reads may be stale unless the quorum is strict and R + W > N."
+        " are enough nodes. PR and PW ask for primaries in a sloppy quorum too. Reads may be stale"
+        " unless R + W > N in a strict quorum, or PR + PW > N."
     )
     faults = "All links between n1 n2 and n3 n4 n5 are cut."
     must_hold = (
@@ -68,10 +71,10 @@ class HalfSplit(Experiment):
     meets = (SIBLINGS, HINT, UNMET)
     predicted = (
         "A request is answered if at least R or W of its key's primaries (strict), or of all nodes"
-        " (sloppy), are on the client's side. Where each key is stored is known, so the prediction"
-        " is exact."
+        " (sloppy), are on the client's side, and PR or PW primaries among them. Where each key is"
+        " stored is known, so the prediction is exact."
     )
     expect = (as_the_ring_says, stale_by_side)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        return halves(cuts, in_each(MODES, Registers, 25, keys=40))
+        return halves(cuts, in_each((*MODES, OF_PRIMARIES), Registers, 21, keys=40))

@@ -57,6 +57,8 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
         n: replicas of a key; fewer than three only with siblings.
         token: a client sends the session token of its last answer; only with siblings.
         linearizable: the database has `linearizable_reads`; only for strict Redis databases.
+        pr: primaries that must answer a read, even if it is sloppy; not for Redis databases.
+        pw: primaries that must hold a write; likewise.
     """
 
     r: int
@@ -66,6 +68,8 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
     n: int = N
     token: bool = False
     linearizable: bool = False
+    pr: int = 0
+    pw: int = 0
 
     @property
     def name(self) -> str:
@@ -73,6 +77,8 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
         if self.linearizable:
             return LINEARIZABLE_NAME
         quorum = f"{'sloppy' if self.sloppy else 'strict'} {self.r}/{self.w}"
+        quorum += f" PR={self.pr}" if self.pr else ""
+        quorum += f" PW={self.pw}" if self.pw else ""
         quorum += "" if self.n == N else f" N={self.n}"
         quorum += " token" if self.token else ""
         return quorum if self.conflicts is Conflicts.SIBLINGS else f"{quorum} {self.conflicts}"
@@ -91,10 +97,11 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def overlaps(self) -> bool:
-        """Whether every read quorum shares a node with every write quorum."""
-        return not self.sloppy and self.r + self.w > self.n
+        """Whether every read quorum shares a primary with every write quorum."""
+        r, w = (0, 0) if self.sloppy else (self.r, self.w)
+        return max(r, self.pr) + max(w, self.pw) > self.n
 
     @property
     def slug(self) -> str:
         """The name as part of a bucket's name, e.g. `strict-2-2`."""
-        return self.name.replace(" ", "-").replace("/", "-").replace("N=", "n")
+        return self.name.replace(" ", "-").replace("/", "-").replace("=", "").lower()

@@ -12,6 +12,7 @@ by waiting, and nothing is predicted for that time:
   only if it is sloppy.
 * W counts distinct nodes that the coordinator reaches, itself among them, and no more than N are
   asked: W=3 cannot be met by two nodes, sloppy or not.
+* PR and PW count the primaries among those nodes.
 * A deletion with a context is a write.
 
 `reaches` is about a request *and* its reply: a link on which either is lost does not count.
@@ -74,13 +75,17 @@ def is_answered(placement: Placement, mode: Mode, action: str, node: str, reache
     """Whether a request to `node` for an object that lives there can be answered."""
     if not reaches(node, node):
         return False
+
+    def has_quorum(coordinator: str, nodes: int, primaries: int) -> bool:
+        asked = _slots(placement, mode, coordinator, reaches)
+        return len(asked) >= max(nodes, 1) and len({*asked} & {*placement.primaries}) >= primaries
+
     if action == READ:
-        return len(_slots(placement, mode, node, reaches)) >= max(mode.r, 1)
+        return has_quorum(node, mode.r, mode.pr)
     coordinators = [node]
     if node not in placement.primaries:
         coordinators = [one for one in placement.primaries if reaches(node, one)] or [node]
-    needed = max(mode.w, 1)
-    return any(len(_slots(placement, mode, one, reaches)) >= needed for one in coordinators)
+    return any(has_quorum(one, mode.w, mode.pw) for one in coordinators)
 
 
 def _slots(placement: Placement, mode: Mode, coordinator: str, reaches: Reaches) -> list[str]:

@@ -19,6 +19,7 @@ from chaos.checkers import (
     expiry,
     integrity,
     lists,
+    primaries,
     redis_clients,
     sessions,
 )
@@ -47,6 +48,7 @@ FOUND_BY = {
     "compares_counts_of_keys": ("lost-disk", EQUAL),
     "counters_merge_to_the_older": ("contention", datatypes.RULE),
     "counts_its_own_vote_twice": ("quorum-is-not-atomic", OVERLAP),
+    "counts_stand_ins_as_primaries": ("half-split", primaries.RULE),
     "counts_stand_ins_in_strict_mode": ("half-split", PREDICTED),
     "cuts_long_values": ("baseline", "every value that is read was written to its key"),
     "dates_writes_by_the_second": ("wrong-clock", PREDICTED),

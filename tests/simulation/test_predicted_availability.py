@@ -21,6 +21,7 @@ pytestmark = pytest.mark.simulation
 
 NOTICED_S = 5.0
 MODES = [Mode(r=q, w=q, sloppy=sloppy) for q in (1, 2, 3) for sloppy in (False, True)]
+MODES += [Mode(r=2, w=2, sloppy=True, pr=q, pw=q) for q in (1, 2)]
 
 
 def _placement(world: World, key: Key) -> Placement:
@@ -33,9 +34,11 @@ def _placement(world: World, key: Key) -> Placement:
 async def _answers(world: World, at: str, key: Key, mode: Mode, action: str) -> bool:
     try:
         if action == READ:
-            await get(world, at, key, ReadQuorum(n=mode.n, r=mode.r, sloppy=mode.sloppy))
+            await get(
+                world, at, key, ReadQuorum(n=mode.n, r=mode.r, pr=mode.pr, sloppy=mode.sloppy)
+            )
         else:
-            quorum = WriteQuorum(n=mode.n, w=mode.w, sloppy=mode.sloppy)
+            quorum = WriteQuorum(n=mode.n, w=mode.w, pw=mode.pw, sloppy=mode.sloppy)
             await put(world, at, key, f"by {at}", quorum)
     except RequestError:
         return False

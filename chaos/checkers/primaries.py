@@ -1,0 +1,70 @@
+"""A request with PR or PW succeeds only if that many primaries of its key can be reached.
+
+The rule accuses only by what is certain. It takes the faults that were in force during the whole
+request, and lets the request travel through any nodes that still answer each other.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.model.findings import RuleOutcome
+from chaos.model.links import CutKind, Way, unanswered
+from chaos.model.recording import Fault, Operation, Outcome, Trial
+
+RULE: Final = "only primaries count towards PR and PW"
+
+
+def applies(trial: Trial) -> bool:
+    """Whether a mode asks for primaries, and each key had the same ones all the time."""
+    has_moved = any(mark.name in ("ordered", "moved") for mark in trial.head.marks)
+    return any(mode.pr or mode.pw for mode in trial.head.modes) and not has_moved
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Look at the requests that could reach too few primaries; none may have succeeded."""
+    modes = {mode.name: mode for mode in trial.head.modes}
+    primaries = {(one.bucket, one.key): one.primaries for one in trial.head.placements}
+    beyond_reach, breaches = 0, []
+    for request in trial.operations:
+        mode = modes[request.mode]
+        what, needed = ("PW", mode.pw) if request.is_write else ("PR", mode.pr)
+        if not needed or request.place not in primaries:
+            continue
+        reached = len(_reachable(trial, request).intersection(primaries[request.place]))
+        beyond_reach += reached < needed
+        if reached < needed and request.outcome is Outcome.OK:
+            said = (
+                f"{told(request)} succeeded with {what}={needed}, though {request.node} could reach"
+                f" only {reached} of its primaries ({' '.join(primaries[request.place])})"
+            )
+            breaches.append(Breach(said, (request.index,)))
+    return ruled(
+        RULE,
+        trial,
+        is_safety=all(probe.passed for probe in trial.head.probes),  # else a cut may have leaked
+        kept=f"{counted(beyond_reach, 'request')} could reach too few primaries; none succeeded",
+        broken=f"of {counted(beyond_reach, 'request')} that could reach too few primaries",
+        breaches=breaches,
+    )
+
+
+def _reachable(trial: Trial, request: Operation) -> set[str]:
+    """The nodes from which an answer could come, also by way of others."""
+    faults = [fault for fault in trial.head.faults if _lasted_through(fault, request)]
+    ways = [*map(Way.parse, _targets(faults, "cut"))]
+    apart = unanswered(ways, CutKind.DROP) & unanswered(ways, CutKind.REFUSE)  # whichever it was
+    running = set(trial.head.nodes).difference(_targets(faults, "kill", "pause"))
+    found = {request.node}
+    while more := {b for a in found for b in running - found if (a, b) not in apart}:
+        found |= more
+    return found
+
+
+def _lasted_through(fault: Fault, request: Operation) -> bool:
+    has_ended = fault.ended is not None and fault.ended.from_s <= request.returned_s
+    return fault.began.until_s < request.invoked_s and not has_ended
+
+
+def _targets(faults: Sequence[Fault], *kinds: str) -> list[str]:
+    return [target for fault in faults if fault.kind in kinds for target in fault.targets]

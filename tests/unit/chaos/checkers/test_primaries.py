@@ -1,0 +1,44 @@
+"""PR and PW are met by primaries only."""
+
+import pytest
+
+from chaos.checkers import primaries
+from chaos.checkers.rules import standard
+from chaos.model.findings import Verdict
+from chaos.model.modes import Mode
+from chaos.model.recording import Action
+from tests.unit.chaos.experiments.recordings import Cut
+
+MODE = Mode(r=2, w=2, sloppy=True, pr=2, pw=2)
+
+
+@pytest.mark.parametrize("action", [Action.GET, Action.PUT])
+@pytest.mark.parametrize(
+    ("side", "at_s", "answered", "verdict"),
+    [
+        ("B", 15.0, True, Verdict.FAIL),
+        ("B", 15.0, False, Verdict.PASS),
+        ("A", 15.0, True, Verdict.PASS),
+        ("B", 9.995, True, Verdict.PASS),
+        ("B", 19.995, True, Verdict.PASS),
+    ],
+)
+def test_only_the_side_with_two_primaries_may_answer_in_a_split(
+    action, side, at_s, answered, verdict
+):
+    made = Cut(mode=MODE)
+    made.asks(side, action, [at_s], answered=answered)
+    outcome = primaries.check(made.trial())
+    assert (outcome.verdict, outcome.is_safety) == (verdict, True)
+
+
+@pytest.mark.parametrize(("mode", "applies"), [(MODE, True), (Mode(r=2, w=2, sloppy=True), False)])
+def test_the_rule_is_checked_where_a_mode_asks_for_primaries(mode, applies):
+    made = Cut(mode=mode)
+    made.asks("A", Action.GET, [15.0])
+    assert (primaries.RULE in {one.rule for one in standard(made.trial())}) is applies
+
+
+@pytest.mark.parametrize(("pr", "pw", "overlaps"), [(2, 2, True), (1, 2, False), (0, 3, False)])
+def test_sloppy_quorums_overlap_by_their_primaries(pr, pw, overlaps):
+    assert Mode(r=2, w=3, sloppy=True, pr=pr, pw=pw).overlaps is overlaps
