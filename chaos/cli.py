@@ -220,7 +220,7 @@ def replay(directory: Path) -> None:
 def check(file: str, level: str) -> None:
     """Judge what clients of any store did, from the JSON lines in FILE.
 
-    docs/learn/histories.md says what to log. FILE may be - for standard input. Exit status 3:
+    docs/reference/histories.md says what to log. FILE may be - for standard input. Exit status 3:
     the file does not tell.
     """
     with click.open_file(file, "rb") as opened:

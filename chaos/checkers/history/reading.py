@@ -1,4 +1,4 @@
-"""Parses a history file into operations; docs/learn/histories.md has the format.
+"""Parses a history file into operations; docs/reference/histories.md has the format.
 
 Anything doubtful is refused with its line, because a misread history convicts a correct store.
 """
