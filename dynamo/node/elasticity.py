@@ -92,6 +92,8 @@ class Elasticity:
         meter = RefillMeter(ctx.clock_s, lambda: puller.pulled_bytes)
         streaming = RangeStreamer(ctx, view, stores.objects, puller, budget)
         copier = PartitionCopier(ctx, view, stores, send, puller, streaming, budget, fetch_promises)
+        refiller = Refiller(ctx, view, stores, copier, meter)
+        puller.on_chunks.append(refiller.note_chunks)
         self._pace = MoveMeter(stores.engine, ctx.clock_s)
         self.incoming_moves = IncomingMoves(view, copier, self._pace)
         self.decommissioner = Decommissioner(ctx, view, stores, send, replica)
@@ -110,7 +112,7 @@ class Elasticity:
             self.plans,
             self._move_driver,
             streaming,
-            Refiller(ctx, view, stores, copier, meter),
+            refiller,
             Inventory(ctx, stores, budget, page_bytes_max=puller.page_bytes_max),
         ]
 

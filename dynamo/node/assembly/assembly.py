@@ -149,7 +149,15 @@ class Assembly(Foundation, ABC):
         )
         self._versions.on_detached.append(stores.watch.removed_key)
         self.maintenance = Maintenance(
-            ctx, view, time, stores, send, self.chunks, self._is_serving, self._versions
+            ctx,
+            view,
+            time,
+            stores,
+            send,
+            self.chunks,
+            self.replica,
+            self._is_serving,
+            self._versions,
         )
         self.elasticity = Elasticity(
             ctx,
@@ -284,7 +292,7 @@ class Assembly(Foundation, ABC):
                 state_bytes_max=ctx.config.siblings_bytes_max,
                 on_backlog=stores.inflow.note_hints,
             ),
-            ChunkAnswers(self.replica),
+            ChunkAnswers(ctx, self.replica),
             self.chunks,
             self._forests,
             self._space,

@@ -12,6 +12,7 @@ from dynamo.core.backups import window_s
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.extensions.chunks.head_hints import HeadHints
 from dynamo.node.extensions.chunks.pulled_heads import PulledHeads
 from dynamo.node.extensions.chunks.upkeep import ChunkUpkeep
 from dynamo.node.extensions.space.evictor import Evictor
@@ -25,6 +26,7 @@ from dynamo.node.peers.put_batches import PutBatches
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.repair.hint_expiry import HintExpiry
 from dynamo.node.repair.scrubber import Scrubber
+from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.anti_entropy import AntiEntropy
@@ -68,6 +70,7 @@ class Maintenance:
         stores: Stores,
         send: Send,
         chunks: ChunkCopier,
+        replica: Replica,
         is_serving: Callable[[], bool],
         versions: VersionGenerator,
     ) -> None:
@@ -81,14 +84,17 @@ class Maintenance:
         # After this time, no earlier request or message can still take effect.
         settle_s = 3 * ctx.cluster.stragglers_s_max + HANDSHAKE_S_MAX
         self.pacer = ctx.pacer
-        heads = PulledHeads(stores.objects, chunks, send, config.replica_timeout_s)
+        heads = PulledHeads(ctx, stores.objects, chunks, send)
         self.puller = StatePuller(ctx, stores.objects, send, heads.merge)
+        chunks.on_pulled = self.puller.count_chunks
+        head_hints = HeadHints(ctx, view, stores, replica, chunks, send)
         self.handoff = Handoff(
             ctx,
             view,
             stores,
             is_serving,
             PutBatches(view.me, send, state_bytes_max=config.siblings_bytes_max).send,
+            head_hints.deliver,
         )
         hint_expiry = HintExpiry(ctx, view, stores, send)
         tree_answers = TreeAnswers(view, stores.trees, ctx.counters, stores.inflow)
@@ -136,6 +142,7 @@ class Maintenance:
         self.parts: list[Part] = [
             self.pacer,
             self.handoff,
+            head_hints,
             hint_expiry,
             self.scrubber,
             upkeep,

@@ -13,6 +13,7 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
+from dynamo.core.chunks.heads import roots_of
 from dynamo.core.cluster.placement import SeatState
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
@@ -23,6 +24,8 @@ from dynamo.node.part import Job, Part
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.partition_pages import root_of
+from dynamo.rpc.messages.base import Done, Request
+from dynamo.rpc.messages.chunks import HintHead
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.hints.hint_format import HintRow
 
@@ -123,7 +126,9 @@ class Decommissioner(Part):
             # Read again: if the hint is gone, its key may have been collected everywhere.
             if state is None or self._hints.get(target, key) != state:
                 return
-            request = ReplicaPut(key, state, "" if node == target else target)
+            request: Request[Done] = ReplicaPut(key, state, "" if node == target else target)
+            if node != target and roots_of(state):
+                request = HintHead(key, state, target)
             with contextlib.suppress(DynamoError):  # the next node is asked
                 await call(self._send, node, request, self._call_timeout_s)
                 missing = 0 if node == target else missing - 1

@@ -13,6 +13,9 @@ more must not be sent.
 If the target was removed, or the key has moved away from it, a hint is sent to the current
 primaries of the key, and dropped after all of them have confirmed.
 
+Hints of large collections have no chunks, and copying these may take long. So a second task
+delivers them, and the other hints do not wait for it.
+
 Hints that cannot be delivered stay until they are not needed any more (`hint_expiry.py`).
 """
 
@@ -21,10 +24,11 @@ import contextlib
 import enum
 import logging
 from bisect import bisect_right
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from itertools import accumulate
 
+from dynamo.core.chunks.heads import roots_of
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import HintsWaited
@@ -54,8 +58,15 @@ BATCH_BYTES = 2**20
 UNIT_HINTS = 8
 """This many small hints are one unit of the pacer, since they share a message and a commit."""
 
+HEADS_AT_ONCE = 8
+"""Maximum number of large collections that are being sent to one target."""
+
 WAITERS_MAX = 100
 """Maximum number of callers that wait for hints to be delivered."""
+
+
+DeliverHead = Callable[[NodeId, NodeId, bytes], Awaitable[None]]
+"""Delivers a hint whose state refers to chunks. Arguments: receiver, target, encoded key."""
 
 
 class _Outcome(enum.IntEnum):
@@ -63,7 +74,7 @@ class _Outcome(enum.IntEnum):
 
     DELIVERED = enum.auto()
     SKIPPED = enum.auto()
-    """The hint does not exist any more, or its receivers cannot all be reached."""
+    """The hint is gone, or refers to chunks, or its receivers cannot all be reached."""
 
     REFUSED = enum.auto()
 
@@ -96,6 +107,7 @@ class Handoff(Part):
         stores: Stores,
         is_serving: Callable[[], bool],
         send: Send,
+        deliver_head: DeliverHead,
     ) -> None:
         """Prepare the deliveries; `step` starts them.
 
@@ -105,10 +117,12 @@ class Handoff(Part):
             stores: this node's data.
             is_serving: whether this node accepts requests.
             send: sends a request to a node, and joins the writes of one turn of the loop.
+            deliver_head: delivers the hint of a large collection.
         """
         self._view = view
         self._hints = stores.hints
         self._send = send
+        self._deliver_head = deliver_head
         self._pacer = ctx.pacer
         self._tasks = ctx.tasks
         self._counters = ctx.counters
@@ -117,6 +131,7 @@ class Handoff(Part):
         self._interval_s = ctx.config.handoff_interval_s
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._active_targets: set[NodeId] = set()
+        self._head_targets: set[NodeId] = set()
         # The sequence number after which the next round for a target begins, if not at the start.
         self._next: dict[NodeId, int] = {}
         self._waiters = 0
@@ -163,10 +178,12 @@ class Handoff(Part):
             node=self._view.me, waited_for=waited_for, held=sum(left.values()), targets=left
         )
 
+    def _can_deliver(self, target: NodeId) -> bool:
+        return self._serving() if self._view.is_removed(target) else target in self._view.reachable
+
     def _begin(self, target: NodeId) -> None:
         """Start delivering the hints for `target`, unless that is running or it is unreachable."""
-        can = self._serving() if self._view.is_removed(target) else target in self._view.reachable
-        if can and target not in self._active_targets:
+        if self._can_deliver(target) and target not in self._active_targets:
             with contextlib.suppress(Overloaded):  # the next step tries again
                 self._tasks.spawn(self._deliver_all(target), f"hints for {target}")
                 self._active_targets.add(target)
@@ -228,6 +245,10 @@ class Handoff(Part):
         if state is None or not receivers:
             end(_Outcome.SKIPPED)
             return
+        if roots_of(state):
+            self._begin_heads(target)
+            end(_Outcome.SKIPPED)
+            return
         outcomes: list[_Outcome] = []
 
         def on_dropped(error: DynamoError | None) -> None:
@@ -247,6 +268,42 @@ class Handoff(Part):
         request = ReplicaPut(key, state, "")
         for node in receivers:
             self._send(node, request, self._replica_timeout_s, on_reply)
+
+    def _begin_heads(self, target: NodeId) -> None:
+        if target not in self._head_targets:
+            with contextlib.suppress(Overloaded):  # the next step tries again
+                self._tasks.spawn(self._deliver_heads(target), f"large collections for {target}")
+                self._head_targets.add(target)
+
+    async def _deliver_heads(self, target: NodeId) -> None:
+        """Try once to deliver each hint of a large collection, while `target` can be reached."""
+        rows = self._hints.rows_of(target)
+
+        async def work() -> None:
+            for row in rows:
+                await self._pacer.admit(1 / UNIT_HINTS)
+                await asyncio.sleep(0)  # the pacer may admit many at once
+                if not self._can_deliver(target):
+                    return
+                try:
+                    await self._deliver_with_chunks(target, row.key)
+                except DynamoError as error:
+                    _outcome_of(target, error)
+
+        try:
+            await asyncio.gather(*(work() for _ in range(HEADS_AT_ONCE)))
+        finally:
+            self._head_targets.discard(target)
+
+    async def _deliver_with_chunks(self, target: NodeId, key: bytes) -> None:
+        state, receivers = self._hints.get(target, key), self._receivers(target, key)
+        if state is None or not receivers or not roots_of(state):
+            return
+        for node in receivers:
+            await self._pacer.admit()
+            await self._deliver_head(node, target, key)
+        self._counters.hints_rehomed += receivers != (target,)
+        self._hints.drop(target, key, state, _dropped)
 
     async def _drop_if_known(self, row: HintRow) -> None:
         """Drop a refused hint if all receivers have its write already."""

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Sequence
 from typing import Protocol
 
+from dynamo.core.chunks.heads import roots_of
 from dynamo.core.codec import clock_of
 from dynamo.core.conflicts import Liveness, liveness
 from dynamo.core.ids import NodeId, is_node_id
@@ -121,6 +122,7 @@ class Replica(Part):
         self._counters.vnode_puts += 1
         if request.stands_in_for:
             primary = _primary_of(request)
+            _check_is_whole(request.state)
             self._hints.merge(primary, request.key, request.state, self._wall_ms(), stored)
             return
         try:
@@ -143,8 +145,9 @@ class Replica(Part):
 
         Raises:
             HintsFull: there is none.
-            StorageError: the disk cannot be read.
+            StorageError: the disk cannot be read, or the state refers to chunks.
         """
+        _check_is_whole(state)
         self._hints.growth_bytes(stands_in_for, key, state)
 
     def outcome(self, error: DynamoError | None) -> Done | DynamoError:
@@ -218,6 +221,8 @@ class Replica(Part):
         try:
             if hint_for is not None:
                 hint = self._hints.get(hint_for, key) or MISSING
+                if roots_of(hint):  # it has no chunks, so it is no copy
+                    return MISSING
                 return clock_of(hint) if version_only else hint
             data = self._objects.clock(key) if version_only else self._objects.get(key)
         except StorageError as error:
@@ -288,6 +293,14 @@ class Replica(Part):
         else:
             found, more = objects.listed(partition, bucket, after, limit)
         return found, found[-1][0] if more else b""
+
+
+def _check_is_whole(state: bytes) -> None:
+    """Refuse to stand in for a state with chunks, since the older of them are not here."""
+    if roots_of(state):
+        refusal = StorageError("only its primaries can store a large collection")
+        refusal.definite = True
+        raise refusal
 
 
 def _primary_of(request: ReplicaPut | ReplicaGet | ListKeys) -> NodeId:

@@ -11,6 +11,7 @@ from typing import Final
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.sync.state_puller import PAUSE_S_MAX, UNIT_BYTES
+from dynamo.rpc.messages.chunks import Pace
 
 PARTITIONS_AT_ONCE: Final = 3
 """How many partitions are copied concurrently. Each has one page in memory."""
@@ -63,6 +64,10 @@ class CopyBudget:
         """Charge a received page to the pacer, and pause as long as it or the source asks."""
         if pause_ms := max(self.charge_ms(partition, units), asked_ms):
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
+
+    def pace_of(self, partition: int) -> Pace:
+        """The kind of a copy of this partition."""
+        return Pace.REFILL if self.lacks_replica(partition) else Pace.MOVE
 
     def _rate_min(self, partition: int) -> float:
         return self._refill_rate_min if self.lacks_replica(partition) else 0.0

@@ -80,13 +80,13 @@ class RefillMeter:
         self._samples = deque([(self._clock_s(), self._first_bytes)], maxlen=RATE_WINDOW_S + 1)
 
     def note(self) -> None:
-        """Update the refill rate after a page of keys has arrived."""
+        """Update the refill rate after a page of keys or chunks has arrived."""
         now_s, self._last_bytes = self._clock_s(), self._pulled_bytes()
         if now_s >= self._samples[-1][0] + 1:
             self._samples.append((now_s, self._last_bytes))
 
     def bytes_per_s(self) -> int:
-        """The rate at which keys and states arrive; 0 if none has arrived lately."""
+        """The rate at which keys, states and chunks arrive; 0 if none has arrived lately."""
         now_s = self._clock_s()
         for at_s, size_bytes in self._samples:
             if 0 < now_s - at_s <= RATE_WINDOW_S:

@@ -118,8 +118,7 @@ class PartitionCopier:
         if cursor.to_stream is not None:
             return 0
         lacking = [*compress(page.keys, self._are_lacking(page))]
-        is_refill = self._budget.lacks_replica(partition)
-        fetched = await self._puller.pull(source, lacking, is_refill=is_refill)
+        fetched = await self._puller.pull(source, lacking, self._budget.pace_of(partition))
         cursor.after, cursor.is_compared = page.last, not page.last
         return fetched
 

@@ -143,7 +143,7 @@ class RangeStreamer(Part):
         size_bytes = self._paced(partition, self._asked_bytes, self._needed_bytes)
         request = ReadRange(*wanted, size_bytes, self._view.ring.epoch)
         clock_s = asyncio.get_running_loop().time
-        began_s = clock_s()
+        began_s, pace = clock_s(), self._budget.pace_of(partition)
         own: list[tuple[bytes, bytes]] = []
 
         def states_in(page: RangePage) -> list[tuple[bytes, bytes]]:
@@ -151,7 +151,7 @@ class RangeStreamer(Part):
             return own
 
         try:
-            page = await self._puller.merged(source, request, states_in)
+            page = await self._puller.merged(source, request, states_in, pace)
         except DynamoError:
             self._asked_bytes = PAGE_BYTES_MIN
             raise
@@ -167,7 +167,7 @@ class RangeStreamer(Part):
                 bucket = wanted.start[:PARTITION_BYTES] + prefixes_of(last[0])[0]
                 rest = rest and max(rest, after_prefix(bucket) or b"")
             elif page.states[-1] == MISSING:
-                states.append(await self._puller.pull_large(source, last[0]))
+                states.append(await self._puller.pull_large(source, last[0], pace))
         await self._budget.pause(partition, state_units(states), page.pause_ms)
         # A damaged storage key at the source may point backwards. The stream then ends, and the
         # comparison that follows fetches the remaining keys.

@@ -76,6 +76,12 @@ class Refiller(Part):
             ),
         ]
 
+    def note_chunks(self) -> None:
+        """Note that a page of chunks has arrived, which is progress if a refill is running."""
+        if self._partitions:
+            self._inflow.note()
+            self._meter.note()
+
     def _left_s(self) -> int:
         """Estimate the time left, assuming that the other partitions are like the finished ones."""
         left = [one.keys for one in self._partitions.values() if not one.copied]

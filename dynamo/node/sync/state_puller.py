@@ -19,6 +19,7 @@ from dynamo.node.calls import Send, checked
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.base import R, Request
+from dynamo.rpc.messages.chunks import Pace
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
 from dynamo.rpc.messages.sync import ReadStates, StatesHeld
 from dynamo.storage.objects import ObjectStore
@@ -40,7 +41,7 @@ PAUSE_S_MAX: Final = 10.0
 _States = list[tuple[bytes, bytes]]
 """Encoded keys with their states."""
 
-MergeChunked = Callable[[NodeId, _States, float], Awaitable[None]]
+MergeChunked = Callable[[NodeId, _States, float, Pace], Awaitable[None]]
 """Merges states whose chunks must be fetched first. Takes their sender and time of arrival too."""
 
 
@@ -49,7 +50,8 @@ class StatePuller(Part):
 
     Attributes:
         page_bytes_max: the size limit for the keys or states in one message.
-        pulled_bytes: the size of all keys and states that have arrived.
+        pulled_bytes: the size of all keys, states and chunks that have arrived.
+        on_chunks: called after each page of chunks, as one key may take long.
     """
 
     def __init__(
@@ -57,15 +59,21 @@ class StatePuller(Part):
     ) -> None:
         self.page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max)
         self.pulled_bytes = 0
+        self.on_chunks: list[Callable[[], None]] = []
+        self._ctx = ctx
         self._objects = objects
         self._send = send
-        self._pacer = ctx.pacer
-        self._refill_rate_min = ctx.config.refill_bytes_per_s_min / UNIT_BYTES
         self._call_timeout_s = ctx.config.replica_timeout_s
         self._merge_chunked = merge_chunked
 
     def handlers(self) -> Handlers:
         return {ReadStates: self._on_read}
+
+    def count_chunks(self, size_bytes: int) -> None:
+        """Count a page of chunks that has arrived for a state."""
+        self.pulled_bytes += size_bytes
+        for listener in self.on_chunks:
+            listener()
 
     def _on_read(self, request: ReadStates, asked: IncomingCall) -> None:
         def respond() -> None:
@@ -89,46 +97,45 @@ class StatePuller(Part):
             states.append(state)
         return StatesHeld(states, self._charge_ms(request, states))
 
-    async def pull(self, peer: NodeId, keys: Sequence[bytes], *, is_refill: bool = False) -> int:
+    async def pull(self, peer: NodeId, keys: Sequence[bytes], pace: Pace = Pace.REPAIR) -> int:
         """Merge what a peer holds of these keys, durably. Returns how many of them it held.
-
-        `is_refill` is as in `ReadStates`.
 
         Raises:
             DynamoError: the peer did not answer, a state does not decode, or the disk refused.
         """
         pulled = start = 0
         while page := [*keys[start : start + PAGE_KEYS_MAX]]:
-            request = ReadStates(page, is_refill)
-            held = await self.merged(peer, request, partial(_states_in, page))
-            states = held.states or [await self.pull_large(peer, page[0])]
+            request = ReadStates(page, pace is Pace.REFILL)
+            held = await self.merged(peer, request, partial(_states_in, page), pace)
+            states = held.states or [await self.pull_large(peer, page[0], pace)]
             start += len(states)
             pulled += len(states) - states.count(MISSING)
             if pause_ms := max(self._charge_ms(request, states), held.pause_ms):
                 await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
         return pulled
 
-    async def pull_large(self, peer: NodeId, key: bytes) -> bytes:
-        """Fetch and merge one state of any size, unpaced. Returns the state, or `MISSING`."""
+    async def pull_large(self, peer: NodeId, key: bytes, pace: Pace) -> bytes:
+        """Fetch and merge one state of any size, and return it or `MISSING`. Paces only chunks."""
 
         def states_in(held: CopyHeld) -> _States:
             return [] if held.data == MISSING else [(key, held.data)]
 
         try:
-            return (await self.merged(peer, ReplicaGet(key, "", False), states_in)).data
+            return (await self.merged(peer, ReplicaGet(key, "", False), states_in, pace)).data
         except Corrupted:
             return MISSING
 
     def _charge_ms(self, request: ReadStates, states: Sequence[bytes]) -> int:
         """Charge a page to this node's pacer. Returns how long to wait before the next one."""
-        if request.is_refill:
-            return self._pacer.charge_copy_ms(state_units(states), self._refill_rate_min)
-        return self._pacer.charge_ms(state_units(states))
+        pace = Pace.REFILL if request.is_refill else Pace.REPAIR
+        return charge_ms(self._ctx, pace, state_units(states))
 
     async def merged(
-        self, peer: NodeId, request: Request[R], states_in: Callable[[R], _States]
+        self, peer: NodeId, request: Request[R], states_in: Callable[[R], _States], pace: Pace
     ) -> R:
         """Ask a peer, and return its reply once the states in it are merged and on disk.
+
+        Their chunks are fetched at `pace`. The caller charges the states themselves.
 
         Raises:
             DynamoError: the peer did not answer, a state does not decode, or the disk refused.
@@ -158,7 +165,7 @@ class StatePuller(Part):
         self._send(peer, request, self._call_timeout_s, on_reply)
         answer = checked(await ended)
         for reply, arrived_s in refused:
-            await self._merge_chunked(peer, states_in(reply), arrived_s)
+            await self._merge_chunked(peer, states_in(reply), arrived_s, pace)
         return answer
 
 
@@ -168,6 +175,14 @@ def _states_in(keys: Sequence[bytes], held: StatesHeld) -> _States:
     return [(key, state) for key, state in zip(keys, held.states, strict=False) if state != MISSING]
 
 
+def charge_ms(ctx: NodeContext, pace: Pace, units: float) -> int:
+    """Charge a page of states or chunks to the pacer. Returns how long to wait before the next."""
+    if pace is Pace.REPAIR:
+        return ctx.pacer.charge_ms(units)
+    rate_min = ctx.config.refill_bytes_per_s_min / UNIT_BYTES if pace is Pace.REFILL else 0.0
+    return ctx.pacer.charge_copy_ms(units, rate_min) if pace else 0
+
+
 def state_units(states: Sequence[bytes]) -> float:
-    """The units of the pacer for reading or storing these states."""
+    """The units of the pacer for reading or storing these states, or chunks."""
     return max(len(states) / PAGE_KEYS_MAX, sum(map(len, states)) / UNIT_BYTES)

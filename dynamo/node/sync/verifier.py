@@ -14,6 +14,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.sync.state_puller import StatePuller
 from dynamo.node.tasks import woken
+from dynamo.rpc.messages.chunks import Pace
 from dynamo.storage.unverified import UnverifiedKeys
 
 RETRY_S: Final = 0.5
@@ -56,6 +57,6 @@ class Verifier(Part):
         if not (primaries and others <= view.reachable):
             return
         for node in sorted(others):
-            await self._puller.pull(node, [key], is_refill=True)
+            await self._puller.pull(node, [key], Pace.REFILL)
         if (primaries, losses) == (view.primaries(key), keys[key]):
             self._unverified.remove(key)

@@ -1,6 +1,24 @@
-"""The chunks of large collections. None of these messages has a head, so none changes a key."""
+"""The chunks of large collections. None of these messages changes a key."""
+
+import enum
 
 from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Items, Reply, Request, reply, request
+
+
+class Pace(enum.IntEnum):
+    """How the pacers limit a copy.
+
+    Attributes:
+        NONE: not at all, because a client waits for it.
+        REPAIR: as all background work.
+        MOVE: as a partition that moves.
+        REFILL: with the minimum rate of a copy that restores a lost replica.
+    """
+
+    NONE = 0
+    REPAIR = 1
+    MOVE = 2
+    REFILL = 3
 
 
 @request(210, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
@@ -43,9 +61,10 @@ class FillTries(Request[ChunksWanted]):
 
 @reply(213)
 class ChunksHeld(Reply):
-    """Encoded chunks, parents before their children."""
+    """Encoded chunks, parents before their children, and the pause before the next request."""
 
     chunks: Items[bytes]
+    pause_ms: int = 0
 
 
 @request(214, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, level=4)
@@ -58,6 +77,7 @@ class ReadChunks(Request[ChunksHeld]):
             seconds, unless that is 0.
         is_deep: each chunk is followed by all its descendants.
         bytes_max: the size limit of the reply, which a single chunk may exceed.
+        pace: how the reply is charged to the peer's pacer.
     """
 
     key: bytes
@@ -66,6 +86,16 @@ class ReadChunks(Request[ChunksHeld]):
     is_deep: bool
     bytes_max: int
     pin_s: int
+    pace: Pace = Pace.NONE
+
+
+@request(217, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=5)
+class HintHead(Request[Done]):
+    """Stores the head of an acknowledged write as a hint for `target`, without its chunks."""
+
+    key: bytes
+    state: bytes
+    target: str
 
 
 @request(215, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)

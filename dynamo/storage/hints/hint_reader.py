@@ -153,10 +153,11 @@ class HintReader:
         Raises:
             StorageError: the disk cannot be read.
         """
-        rows = [self._rows_of(target) for target in sorted(self.targets())]
+        rows = [self.rows_of(target) for target in sorted(self.targets())]
         return heapq.merge(*rows, key=lambda row: row.sequence)
 
-    def _rows_of(self, target: NodeId) -> Iterator[HintRow]:
+    def rows_of(self, target: NodeId) -> Iterator[HintRow]:
+        """Lazily yield the hints for one node, oldest first."""
         after = 0
         while rows := self.rows(target, after, _ROWS_AT_ONCE):
             yield from rows

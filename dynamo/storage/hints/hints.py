@@ -18,7 +18,6 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
-from dynamo.core.chunks.heads import roots_of
 from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError
@@ -222,12 +221,8 @@ class HintStore(HintReader):
 
         Raises:
             HintsFull: there is no free space for that.
-            StorageError: the disk cannot be read, or the state refers to chunks.
+            StorageError: the disk cannot be read.
         """
-        if roots_of(incoming):
-            refusal = StorageError("only its primaries can store a large collection")
-            refusal.definite = True
-            raise refusal
         return self.quota.growth_bytes(target, key, incoming, lambda: self.get(target, key))
 
     def drop(self, target: NodeId, key: bytes, delivered: bytes, on_done: OnDone) -> None:

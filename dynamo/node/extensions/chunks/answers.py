@@ -10,8 +10,10 @@ from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, children_of, id_of
 from dynamo.core.ids import check_encoded_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.calls import DONE
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
 from dynamo.node.replica.replica import Replica
+from dynamo.node.sync.state_puller import charge_ms, state_units
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, OfferChunks, ReadChunks
 from dynamo.storage.chunks import key_chunks
@@ -28,7 +30,8 @@ PIN_S_MAX: Final = 60
 class ChunkAnswers(Part):
     """Stores the chunks of large collections that nodes send, and serves requests for chunks."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, ctx: NodeContext, replica: Replica) -> None:
+        self._ctx = ctx
         self._replica = replica
         self._store = replica.chunks
 
@@ -101,7 +104,8 @@ class ChunkAnswers(Part):
         except DynamoError as error:
             asked.respond(error)
         else:
-            asked.respond(ChunksHeld([*found.values()]))
+            page = [*found.values()]
+            asked.respond(ChunksHeld(page, charge_ms(self._ctx, request.pace, state_units(page))))
 
 
 def keep(chunks: KeyChunks, roots: Roots, pin_s: int) -> None:

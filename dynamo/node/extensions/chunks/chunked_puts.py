@@ -6,6 +6,7 @@
               replica is sent what this node holds of the key by then
 
 So a head is never sent later than its request allows (`node/tombstones/collector.py`).
+A request without an epoch counts towards no quorum, so its chunks are copied at the pacer's rate.
 """
 
 import asyncio
@@ -23,8 +24,8 @@ from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.peers.put_batches import each_reply
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages.base import Done, Reply, Request
-from dynamo.rpc.messages.chunks import OfferChunks
+from dynamo.rpc.messages.base import ANY_EPOCH, Done, Reply, Request
+from dynamo.rpc.messages.chunks import OfferChunks, Pace
 from dynamo.rpc.messages.replicas import PutsFailed, ReplicaPut, ReplicaPuts
 from dynamo.storage.objects import ObjectStore
 
@@ -95,7 +96,8 @@ class ChunkedPuts:
         timeout_s: float,
         on_reply: OnReply[Any],
     ) -> None:
-        supply = partial(self._supply, node, sent_s + timeout_s * 3 / 4, timeout_s)
+        pace = Pace.REPAIR if request.epoch == ANY_EPOCH else Pace.NONE
+        supply = partial(self._supply, node, pace, sent_s + timeout_s * 3 / 4, timeout_s)
         writes = [*_writes(request)]
         try:
             for _ in range(SENDS_MAX):
@@ -115,13 +117,15 @@ class ChunkedPuts:
         on_reply(node, outcomes[0] if type(request) is ReplicaPut else _as_one_reply(outcomes))
 
     async def _supply(
-        self, node: NodeId, until_s: float, timeout_s: float, key: bytes, state: bytes
+        self, node: NodeId, pace: Pace, until_s: float, timeout_s: float, key: bytes, state: bytes
     ) -> DynamoError | None:
         """Send a node the chunks of a head. Returns an error if resending the head is pointless."""
         copier = self._copier
+        if not pace:
+            copier.hurry(node, key)
         try:
             if not (copying_s := copier.copying_s(node, key)):
-                await copier.supply(node, key, roots_of(state), until_s)
+                await copier.supply(node, key, roots_of(state), until_s, pace=pace)
             # Chunks of this key are already being copied to the node. Wait for that copy: with the
             # chunks sent since, it is probably enough for this write.
             elif copying_s > timeout_s / 2 or (

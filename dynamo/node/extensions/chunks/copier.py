@@ -3,8 +3,8 @@
 Both ends pin the tries, so a copy ends however often the key is written meanwhile. A copy carries
 no head. So clients see nothing of it, and no time limit of `node/tombstones/collector.py` applies.
 
-The pacer does not slow a copy down, because a replica takes no write of a key until it has caught
-up with it. Instead a long copy pauses for half of the time.
+The pacer slows a copy down only while no client waits for it (`paced_copy.py`), because a replica
+takes no write of a key until it has caught up with it. Any long copy pauses for half of the time.
 """
 
 import asyncio
@@ -23,10 +23,11 @@ from dynamo.errors import ChunksMissing, DynamoError
 from dynamo.node.calls import Send, call, checked
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.answers import PAGE_BYTES_MAX, PIN_S_MAX, PIN_S_MIN, keep
+from dynamo.node.extensions.chunks.paced_copy import PacedCopy
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 from dynamo.node.tasks import woken
-from dynamo.rpc.messages.chunks import ChunksWanted, FillTries, ReadChunks
+from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, Pace, ReadChunks
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.key_chunks import Roots
 from dynamo.storage.objects import ObjectStore
@@ -46,18 +47,25 @@ UNPAUSED_S: Final = 4.0
 class _RunningCopy:
     roots: Roots
     began_s: float
+    paced: PacedCopy
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     error: DynamoError | None = field(default_factory=ChunksMissing)
 
 
 class ChunkCopier(Part):
-    """Copies the chunks of large collections to the nodes that lack them. Keys are encoded."""
+    """Copies the chunks of large collections to the nodes that lack them. Keys are encoded.
+
+    Attributes:
+        on_pulled: called with the size of each page that background work copies to this node.
+    """
 
     def __init__(
         self, ctx: NodeContext, view: ClusterView, objects: ObjectStore, send: Send
     ) -> None:
         self.store = objects.chunks
         self.page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
+        self.on_pulled: Callable[[int], None] = lambda _size_bytes: None
+        self._ctx = ctx
         self._view = view
         self._send = send
         self._tasks = ctx.tasks
@@ -75,7 +83,7 @@ class ChunkCopier(Part):
         primaries = filter(view.reachable.__contains__, view.ranked(view.primaries(key)))
         return [*dict.fromkeys((*first, view.me, *primaries))]
 
-    async def read_page(self, sources: list[NodeId], request: ReadChunks) -> list[bytes]:
+    async def read_page(self, sources: list[NodeId], request: ReadChunks) -> ChunksHeld:
         """The answer of the first source that has any of the chunks.
 
         That source moves to the front of `sources`.
@@ -90,7 +98,7 @@ class ChunkCopier(Part):
                 continue
             if held.chunks and id_of(held.chunks[0]) in request.ids:
                 sources.sort(key=node.__ne__)
-                return held.chunks
+                return held
         raise ChunksMissing("no node in reach has a part of this large collection; try again")
 
     # -- whole tries -----------------------------------------------------------------------------
@@ -152,6 +160,11 @@ class ChunkCopier(Part):
         running = self._running.get((node, key))
         return 0.0 if running is None else self._clock_s() - running.began_s
 
+    def hurry(self, node: NodeId, key: bytes) -> None:
+        """End the pacing of the running copy of a key's chunks to `node`, if there is one."""
+        if running := self._running.get((node, key)):
+            running.paced.hurry()
+
     async def supply(
         self,
         node: NodeId,
@@ -159,6 +172,7 @@ class ChunkCopier(Part):
         roots: Roots,
         until_s: float = math.inf,
         first: Sequence[NodeId] = (),
+        pace: Pace = Pace.NONE,
     ) -> None:
         """Copy all chunks under `roots` to a node and pin them, so that it accepts their head.
 
@@ -170,9 +184,12 @@ class ChunkCopier(Part):
         """
         while True:
             if (running := self._running.get((node, key))) is None:
-                running = _RunningCopy(roots, self._clock_s())
+                paced = PacedCopy(self._ctx, pace, self.on_pulled if node == self._ctx.me else None)
+                running = _RunningCopy(roots, self._clock_s(), paced)
                 self._tasks.spawn(self._run(node, key, running, first), "a copy of chunks")
                 self._running[node, key] = running
+            elif not pace:
+                running.paced.hurry()
             await self.finished(node, key, until_s)
             if not running.ended.is_set():
                 raise ChunksMissing(f"this large collection is being copied to {node}; try again")
@@ -192,7 +209,8 @@ class ChunkCopier(Part):
     ) -> None:
         try:
             read = partial(self.read_page, sorted(self.sources(key, first), key=node.__eq__))
-            await self.copy(key, running.roots, read, partial(self.fill_at, node))
+            fill = partial(running.paced.fill, partial(self.fill_at, node))
+            await self.copy(key, running.roots, partial(running.paced.read, read), fill)
             running.error = None
         except DynamoError as error:
             running.error = error.with_traceback(None)
@@ -208,6 +226,7 @@ class ChunkCopier(Part):
 
     async def fetch_if_quick(self, key: bytes, roots: Roots, until_s: float) -> bool:
         """As `fetch`, but returns False once a copy has run for `QUICK_S`, or has failed."""
+        self.hurry(self._view.me, key)
         if (left_s := QUICK_S - self.copying_s(self._view.me, key)) > 0:
             with suppress(DynamoError):
                 await self.fetch(key, roots, min(until_s, self._clock_s() + left_s))
@@ -250,4 +269,4 @@ class ChunkCopier(Part):
         request = ReadChunks(
             key, [*roots], [*ids], is_long, self.page_bytes_max, PIN_S_MIN if is_long else 0
         )
-        self.store.cache.receive(await self.read_page(sources, request))
+        self.store.cache.receive((await self.read_page(sources, request)).chunks)

@@ -92,7 +92,8 @@ class DumpedChunks:
             # Most collections fit into the first piece, so their chunks need not be pinned.
             pin_s = 0 if is_first else PIN_S_MAX
             request = ReadChunks(key, roots, awaited, True, copier.page_bytes_max, pin_s)
-            pieces.append(TriePiece(key, roots, await copier.read_page(sources, request), is_first))
+            held = await copier.read_page(sources, request)
+            pieces.append(TriePiece(key, roots, held.chunks, is_first))
             awaited, is_first = awaited_after(awaited, pieces[-1].chunks), False
             await asyncio.sleep(0)
         return awaited

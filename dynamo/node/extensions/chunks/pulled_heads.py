@@ -14,7 +14,9 @@ from dynamo.core.chunks.heads import roots_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, Corrupted, DynamoError
 from dynamo.node.calls import Send, call, checked, committed
+from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.rpc.messages.chunks import Pace
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from dynamo.storage.objects import ObjectStore
 
@@ -27,15 +29,16 @@ class PulledHeads:
     """Merges fetched states for `StatePuller` when their chunks have to be fetched first."""
 
     def __init__(
-        self, objects: ObjectStore, copier: ChunkCopier, send: Send, call_timeout_s: float
+        self, ctx: NodeContext, objects: ObjectStore, copier: ChunkCopier, send: Send
     ) -> None:
+        self._me = ctx.me
         self._objects = objects
         self._copier = copier
         self._send = send
-        self._timeout_s = call_timeout_s
+        self._timeout_s = ctx.config.replica_timeout_s
 
     async def merge(
-        self, peer: NodeId, states: Sequence[tuple[bytes, bytes]], arrived_s: float
+        self, peer: NodeId, states: Sequence[tuple[bytes, bytes]], arrived_s: float, pace: Pace
     ) -> None:
         """Merge encoded keys' states durably. One that fails does not hold up the others.
 
@@ -47,7 +50,7 @@ class PulledHeads:
         async def work(left: Iterator[tuple[bytes, bytes]]) -> None:
             for key, state in left:
                 try:
-                    await self._merge_one(peer, key, state, arrived_s)
+                    await self._merge_one(peer, key, state, arrived_s, pace)
                 except DynamoError as error:
                     errors.append(error.with_traceback(None))
                     if not isinstance(error, ChunksMissing):
@@ -63,7 +66,9 @@ class PulledHeads:
     def _is_fresh(self, arrived_s: float) -> bool:
         return asyncio.get_running_loop().time() <= arrived_s + self._timeout_s
 
-    async def _merge_one(self, peer: NodeId, key: bytes, state: bytes, read_s: float) -> None:
+    async def _merge_one(
+        self, peer: NodeId, key: bytes, state: bytes, read_s: float, pace: Pace
+    ) -> None:
         for _ in range(FETCHES_MAX):
             if not self._is_fresh(read_s):
                 read_s = asyncio.get_running_loop().time()
@@ -72,7 +77,7 @@ class PulledHeads:
             if self._is_fresh(read_s):
                 with suppress(ChunksMissing):
                     return await committed(partial(self._objects.merge, key, state))
-            await self._copier.fetch(key, roots_of(state), first=[peer])
+            await self._copier.supply(self._me, key, roots_of(state), first=[peer], pace=pace)
         raise ChunksMissing(f"a large collection changes faster than it is copied from {peer}")
 
     async def _read(self, peer: NodeId, key: bytes) -> bytes:

@@ -1,7 +1,8 @@
 """Drops the keys of past generations from this node's disk (`core/generations.py`).
 
 They are two ranges in each partition, so the work does not depend on what else is stored. No value
-is read, no tombstone is written, and no other node is asked.
+is read, no tombstone is written, and no other node is asked. The chunks of large collections are
+freed after their heads (`chunks/upkeep.py`), and a bucket counts as swept once they are gone too.
 """
 
 import asyncio
@@ -21,6 +22,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
+from dynamo.storage.chunks.rows import storage_key_in
 from dynamo.storage.engine import Table
 from dynamo.storage.ranges import DroppedPage, Range, drop_page
 from dynamo.storage.records import after_prefix, partition_prefix
@@ -103,7 +105,11 @@ class GenerationSweeper(Part):
             while rest and self._generations.flushed_below(bucket) >= below:
                 _, kept, rest = await self._drop(rest)
                 is_whole &= not kept
-        return is_whole
+        return is_whole and not any(
+            start <= (storage_key_in(*row) or b"") < stop  # a row key may lack a part of the tag
+            for start, stop in compress(ranges, self._engine.may_hold(Table.CHUNKS, ranges))
+            for row in self._engine.scan(Table.CHUNKS, start, stop, 1)
+        )
 
     async def _drop(self, storage_keys: Range) -> DroppedPage:
         pages: list[DroppedPage] = []

@@ -68,7 +68,7 @@ class CollectionTransfer:
         async def read(request: ReadChunks) -> list[bytes]:
             bytes_max = self._local.page_bytes(self._region, is_paced=is_paced)
             request = replace(request, bytes_max=bytes_max, pin_s=PIN_S_MAX)
-            return await self._site.chunks.read_page(sources, request)
+            return (await self._site.chunks.read_page(sources, request)).chunks
 
         keep(self._stores.objects.chunks.of(key), roots, PIN_S_MAX)
         await self._site.chunks.copy(key, roots, read, partial(self._fill, is_paced))
@@ -121,7 +121,7 @@ async def _fill_here(site: Site, page: FillTries) -> ChunksWanted:
 async def answer_read(chunks: ChunkCopier, asked: RegionChunks) -> ChunksHeld:
     """Read a page of chunks for another region."""
     request = ReadChunks(asked.key, asked.roots, asked.ids, asked.is_deep, asked.bytes_max, 0)
-    return ChunksHeld(await chunks.read_page(chunks.sources(asked.key), request))
+    return await chunks.read_page(chunks.sources(asked.key), request)
 
 
 async def fetch_from(site: Site, region: RegionId, origin: bytes, key: bytes, roots: Roots) -> None:

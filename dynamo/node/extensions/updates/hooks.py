@@ -1,5 +1,6 @@
 """What eviction, chunks and ordering mean for a write in flight, be it a put or an update."""
 
+from dynamo.core.chunks.heads import roots_of
 from dynamo.core.ids import NodeId
 from dynamo.core.stamps import term_number, term_of
 from dynamo.errors import ChunksMissing, DynamoError, OutcomeUnknown, Outranked, RequestError
@@ -31,6 +32,9 @@ class ExtensionHooks(WriteHooks):
             return None
         self._terms.on_write_refused(key, condition)
         return OutcomeUnknown("the key's coordinator changed while it was written")
+
+    def is_head(self, state: bytes) -> bool:
+        return bool(roots_of(state))
 
     def term_in(self, condition: bytes) -> int | None:
         return term_number(term_of(condition)) or None

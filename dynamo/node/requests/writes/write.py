@@ -5,7 +5,8 @@ Most writes need none of this, and come here only if something is unusual (`writ
 A write continues after its answer, so that it reaches N nodes and not only W: later replies still
 count, and a primary that fails late is still replaced by a stand-in. If there is no stand-in left,
 or none is allowed, the coordinator keeps the hint, beside its own copy if it has one. Such a hint
-never counts towards W.
+never counts towards W. That of a large collection has no chunks, so it is kept only once the quorum
+has them.
 
 Example: the primaries are A, B and C, and W = 2. A and B store the write, and the client gets its
 answer. Then C times out. The stand-in D is sent the write, and keeps it as a hint for C.
@@ -53,6 +54,7 @@ from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.tracing import Replies, TraceRecorder, untraced_account
 from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.chunks import HintHead
 from dynamo.rpc.messages.replicas import ReplicaPut
 
 CheckFreeSpace = Callable[[NodeId, bytes, bytes], object]
@@ -80,6 +82,9 @@ class WriteHooks(Protocol):
 
     def on_refused(self, key: bytes, condition: bytes, refusal: DynamoError) -> RequestError | None:
         """Note a refusal. May return the error for the client, should the quorum be lost."""
+
+    def is_head(self, state: bytes) -> bool:
+        """Whether an encoded state refers to data that only its primaries hold."""
 
     def term_in(self, condition: bytes) -> int | None:
         """The `term` for the receipt of a write with this condition."""
@@ -147,6 +152,7 @@ class Write:
         self._error_if_lost: RequestError | None = None
         self._has_placement_changed = False
         self._no_space_retries = 0
+        self._lacking_head: tuple[NodeId, ...] = ()
         self.route = route
         # Each node that was asked, with the primary that it stands in for, if any.
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
@@ -257,6 +263,8 @@ class Write:
                     self._error_if_lost = error
                 self._cover_failure(place, node, reply)
             tally.failed(node)
+        if self._lacking_head and tally.verdict is QuorumVerdict.MET:
+            self._keep_head_hints()
         if not self.done.done():
             verdict = tally.verdict
             if verdict is QuorumVerdict.MET:
@@ -333,7 +341,9 @@ class Write:
         replaced = not isinstance(error, Overloaded | PlacementAhead) and self._ask_stand_in(
             primary, failed
         )
-        if not replaced and failed != self._ctx.me:
+        # This node may have refused to stand in for a head, of which it still keeps a hint.
+        me = self._ctx.me
+        if not replaced and (failed != me or (primary != me and self._hooks.is_head(self._state))):
             self._keep_hint(primary)
 
     def _ask_stand_in(self, primary: NodeId, failed: NodeId) -> bool:
@@ -366,13 +376,23 @@ class Write:
 
     def _keep_hint(self, primary: NodeId) -> None:
         """Keep a hint here. If this fails, anti-entropy repairs the primary."""
+        if self._hooks.is_head(self._state):
+            self._lacking_head += (primary,)
+            return
         try:
             self._check_free_space(primary, self._key, self._state)
         except StorageError:
             return
         self._is_definite = False
+        self._send_hint(primary, ReplicaPut(self._key, self._state, primary))
+
+    def _keep_head_hints(self) -> None:
+        primaries, self._lacking_head = self._lacking_head, ()
+        for primary in primaries if self._ctx.loop.time() <= self._replaces_until_s else ():
+            self._send_hint(primary, HintHead(self._key, self._state, primary))
+
+    def _send_hint(self, primary: NodeId, request: ReplicaPut | HintHead) -> None:
         self._ctx.counters.hints_kept_by_coordinator += 1
-        request = ReplicaPut(self._key, self._state, primary)
         kept = _ignore if self._notes is None else self._notes.hints(primary)
         self._send(self._ctx.me, request, self._ctx.config.replica_timeout_s, kept)
 

@@ -50,6 +50,7 @@ class Holder:
             stores_with(hints=self.store),
             lambda: self.serves,
             self.replicas.send,
+            None,
         )
 
     async def keep(self, target: NodeId, *names: bytes, text: bytes = b"x") -> None:

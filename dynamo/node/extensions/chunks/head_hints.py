@@ -1,0 +1,122 @@
+"""Keeps and delivers the hints of large collections. Such a hint has a head, but no chunks.
+
+It records which write its target has missed. That write is acknowledged, so primaries hold it or
+a later one. The target is sent what they hold at the time of the delivery. So the hint pins no
+chunks, stays small, and is right however the key has been changed since.
+
+Such a hint is no copy of its write: it never counts towards W, and no read sees it.
+"""
+
+from functools import reduce
+
+from dynamo.core.chunks.heads import roots_in
+from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.features import Feature
+from dynamo.core.ids import NodeId, is_node_id
+from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.errors import BadRequest, ChunksMissing, Corrupted, DynamoError, NotReady
+from dynamo.node.calls import Send, call_all, give
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.replica.replica import Replica
+from dynamo.node.stores.stores import Stores
+from dynamo.rpc.messages.chunks import HintHead, Pace
+from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
+
+
+class HeadHints(Part):
+    """Stores hints with heads, and brings their targets up to date for `Handoff`."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        replica: Replica,
+        copier: ChunkCopier,
+        send: Send,
+    ) -> None:
+        self._ctx = ctx
+        self._view = view
+        self._hints = stores.hints
+        self._replica = replica
+        self._copier = copier
+        self._send = send
+        self._timeout_s = ctx.config.replica_timeout_s
+
+    def handlers(self) -> Handlers:
+        return {HintHead: self._keep}
+
+    def _keep(self, request: HintHead, asked: IncomingCall) -> None:
+        if asked.node == self._view.me:
+            self._view.require(Feature.HEAD_HINTS)
+        if not is_node_id(request.target):
+            raise BadRequest(f"{request.target!r:.80} is not a valid node id")
+        self._replica.check_takes_writes()
+        self._hints.merge(
+            NodeId(request.target),
+            request.key,
+            request.state,
+            self._ctx.wall_ms(),
+            lambda error: asked.respond(self._replica.outcome(error)),
+        )
+
+    async def deliver(self, node: NodeId, target: NodeId, key: bytes) -> None:
+        """Send a node the state of a key that has the writes of the hint for `target`.
+
+        Raises:
+            DynamoError: the node may still lack them.
+        """
+        clock_s = self._ctx.clock_s
+        # No state may wait long in memory (`node/tombstones/collector.py`), so it is read again
+        # after a slow copy.
+        for is_first in (True, False):
+            until_s = clock_s() + self._timeout_s
+            state, held = await self._current(node, target, key)
+            if state.is_empty:
+                return
+            if is_first and not {*roots_in(state)} <= {*roots_in(held)}:
+                await self._copier.supply(node, key, roots_in(state), pace=Pace.REPAIR)
+            if clock_s() <= until_s:
+                return await give(self._send, node, key, encode_siblings(state), self._timeout_s)
+        raise ChunksMissing("the primaries of a large collection answer too slowly")
+
+    async def _current(self, node: NodeId, target: NodeId, key: bytes) -> tuple[Siblings, Siblings]:
+        """The state to send, and the one that `node` holds."""
+        view, primaries = self._view, self._view.primaries(key)
+        asked = filter(view.reachable.__contains__, primaries)
+        replies = await call_all(
+            self._send, dict.fromkeys(asked, ReplicaGet(key, "", False)), self._timeout_s
+        )
+        if view.generations.is_flushed(key):
+            return EMPTY, EMPTY
+        copies = {
+            primary: decode_siblings(reply.data)
+            for primary, reply in replies.items()
+            if isinstance(reply, CopyHeld) and reply.data != MISSING
+        }
+        state, held = reduce(Siblings.merge, copies.values(), EMPTY), copies.get(node, EMPTY)
+        hint = decode_siblings(self._hints.get(target, key) or b"")
+        if held.clock().covers(hint.clock()):
+            return held, held
+        joined = state.merge(hint)
+        if {*roots_in(joined)} <= {*roots_in(state)}:
+            return joined, held
+        for primary in primaries:
+            if not (view.is_removed(primary) or _has_answered(replies.get(primary))):
+                raise NotReady(f"only {primary} may hold the write of a hint")
+        # No primary has the hint's head any more, so its chunks are lost. A small sibling in the
+        # hint is not, and is delivered without the entries of the lost heads.
+        return state.merge(_without_heads(hint)), held
+
+
+def _has_answered(reply: CopyHeld | DynamoError | None) -> bool:
+    return isinstance(reply, CopyHeld | Corrupted)
+
+
+def _without_heads(state: Siblings) -> Siblings:
+    """The entries of a state that have live values, but no head."""
+    entries = state.entries.items()
+    return Siblings({a: one for a, one in entries if one[1] and not roots_in(Siblings({a: one}))})

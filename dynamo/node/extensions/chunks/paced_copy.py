@@ -1,0 +1,70 @@
+"""Charges the pages of a background copy of chunks to the pacers of its source and its receiver.
+
+Pages are charged, and not the size in the head, because a copy skips what the receiver has.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from dynamo.node.context import NodeContext
+from dynamo.node.sync.copy_budget import PAGE_BYTES_MIN
+from dynamo.node.sync.state_puller import PAUSE_S_MAX, UNIT_BYTES, charge_ms, state_units
+from dynamo.node.tasks import woken
+from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, Pace, ReadChunks
+
+PIN_S: Final = int(1.5 * PAUSE_S_MAX)
+"""The shortest pin that outlasts a pause."""
+
+
+class PacedCopy:
+    """Wraps both ends of one copy of chunks. With `Pace.NONE` it changes nothing."""
+
+    def __init__(
+        self, ctx: NodeContext, pace: Pace, on_pulled: Callable[[int], None] | None
+    ) -> None:
+        """`on_pulled` gets the size of each page. It is None unless this node is the receiver."""
+        self._ctx = ctx
+        self._pace = pace
+        self._on_pulled = on_pulled if pace else None
+        self._hurried = asyncio.Event()
+        self._pause_ms = 0
+        self._is_source_pinned = False
+
+    def hurry(self) -> None:
+        """End the pacing, because a client waits for this copy."""
+        self._pace = Pace.NONE
+        self._hurried.set()
+
+    async def read(
+        self, source: Callable[[ReadChunks], Awaitable[ChunksHeld]], request: ReadChunks
+    ) -> list[bytes]:
+        """Read a page, and note the pause that it costs."""
+        if self._pace:
+            burst_bytes = max(int(self._ctx.pacer.burst() * UNIT_BYTES), PAGE_BYTES_MIN)
+            request = replace(
+                request,
+                bytes_max=min(request.bytes_max, burst_bytes),
+                pin_s=request.pin_s and max(request.pin_s, PIN_S),
+                pace=self._pace,
+            )
+        held = await source(request)
+        self._pause_ms, self._is_source_pinned = held.pause_ms, request.pin_s > 0
+        if self._on_pulled:
+            self._on_pulled(sum(map(len, held.chunks)))
+            own_ms = charge_ms(self._ctx, self._pace, state_units(held.chunks))
+            self._pause_ms = max(self._pause_ms, own_ms)
+        return held.chunks
+
+    async def fill(
+        self, receiver: Callable[[FillTries], Awaitable[ChunksWanted]], page: FillTries
+    ) -> ChunksWanted:
+        """Store a page, and pause. A pause that is left out is added to the next by the pacer."""
+        pause_s, self._pause_ms = min(self._pause_ms / 1000, PAUSE_S_MAX), 0
+        wanted = await receiver(replace(page, pin_s=max(page.pin_s, PIN_S)) if pause_s else page)
+        # A sender has a head that may not wait, and pays before its next key.
+        if pause_s and (self._on_pulled if wanted.is_complete else self._is_source_pinned):
+            await woken(self._hurried, pause_s)
+        return wanted
