@@ -1,344 +1,264 @@
-"""Real nodes behind Toxiproxy, with the verbs that break and repair them.
+"""Real nodes for the tests of an application, with or without asyncio.
 
-    async with BreakableCluster(Path("data")) as cluster:
-        print(await cluster.split("n1,n2", "n3,n4,n5"))
-        ...
-        print(await cluster.heal())
+    with BreakableCluster() as cluster, cluster.sync_client("n1") as client:
+        with cluster.split("n1,n2", "n3,n4,n5"):
+            client.bucket("carts").put("ann", b"milk")
 
-A verb states how things should be, so it can be repeated. It returns once every node's failure
-detector agrees, with a line that says what that means. Clients reach all nodes directly: a client
-is on the side of the node that it asks.
+The nodes are controlled from a thread with its own event loop, so the cluster outlives the loops of
+single tests.
 """
 
 import asyncio
-from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+import tempfile
+import threading
+from collections.abc import Callable, Coroutine, Generator
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Self
 
-from chaos.breakable import observations
-from chaos.breakable.situation import ShownNode, Situation
-from chaos.breakable.wiring import ADDED_MAX, wired
-from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
-from chaos.host.ports import free_base_port
-from chaos.host.waiting import until
-from chaos.model import links
-from chaos.model.links import CutKind, Link, Toxic, Way
-from chaos.model.verbs import DELAY_MS_MAX, parse_groups
-from chaos.toxiproxy.getting import Say
+from chaos.breakable.control import ON_CHANGE, ClusterControl
+from chaos.errors import SettingError
+from chaos.model.verbs import DELAY_MS_DEFAULT, FaultSpec
 from dynamo.client.client import Client
-from dynamo.core.reports.wording import pluralize
+from dynamo.client.sync_client import SyncClient
 from dynamo.credentials import NO_LOGIN
-from dynamo.errors import DynamoError, StartupError
 from dynamo.local.cluster_directory import NODES_DEFAULT
-from dynamo.local.node_process import NodeProcess, ProcessState
-from dynamo.local.settling import ask_removed
 
-_NOTICED_S_MAX: Final = 30.0  # two seconds are usual
-_TURN_S_MAX: Final = 60.0
-_HISTORY_MAX: Final = 50
+_Work = Callable[[ClusterControl], Coroutine[None, None, str]]
+
+
+class Change:
+    """What a verb returns. `await` and `str` wait for the nodes, and say what the change means."""
+
+    def __init__(self, noticed: Future[str]) -> None:
+        self._noticed = noticed
+
+    def __await__(self) -> Generator[Any, None, str]:
+        # A verb that is stopped halfway would leave links and processes in an unknown state.
+        return asyncio.shield(asyncio.wrap_future(self._noticed)).__await__()
+
+    def __str__(self) -> str:
+        return self._noticed.result()
+
+
+class Fault(Change):
+    """A fault in force. With `with` or `async with`, it ends with the block."""
+
+    def __init__(self, noticed: Future[str], undo: Callable[[], Future[str]]) -> None:
+        super().__init__(noticed)
+        self._undo = undo
+        self._is_entered = False
+
+    def __enter__(self) -> str:
+        self._enter()
+        return str(self)
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        undone = self._undo()
+        if kind is not KeyboardInterrupt:
+            undone.result()
+
+    async def __aenter__(self) -> str:
+        self._enter()
+        try:
+            return await self
+        except asyncio.CancelledError:
+            self._undo()
+            raise
+
+    async def __aexit__(self, *_: object) -> None:
+        await Change(self._undo())
+
+    def _enter(self) -> None:
+        if self._is_entered:
+            raise SettingError("a fault serves one block; call its verb again for another")
+        self._is_entered = True
 
 
 class BreakableCluster:
-    """The nodes n1, n2, ..., which run inside `async with`.
+    """The nodes n1, n2, ... behind Toxiproxy, which run inside `with` or `async with`.
 
-    Verbs take a group of nodes as one text, such as "n1,n2", and run one at a time. They raise
-    `SettingError` or `ServerMissing` if they changed nothing, and `ClusterError` if the nodes have
-    not followed a change in time.
+    A group of nodes is one text, such as "n1,n2". Faults add up. A verb returns when the nodes have
+    noticed its change. Inside an event loop it returns when the change is made, and `await` or
+    `async with` waits for the nodes.
 
-    Attributes:
-        history: the last verbs, each as a command of the shell and its line.
+    Verbs raise `SettingError` or `ServerMissing` if they changed nothing, and `ClusterError` if the
+    nodes have not followed in time.
     """
 
-    def __init__(
-        self,
-        data_dir: Path,
-        *,
-        nodes: int | None = None,
-        base_port: int | None = None,
-        fresh: bool = False,
-        say: Say = lambda line: None,
-    ) -> None:
-        """Describe the cluster. Starts nothing yet.
+    def __init__(self, nodes: int = NODES_DEFAULT, *, data_dir: Path | str | None = None) -> None:
+        """Starts nothing yet. `data_dir` keeps the logs; an earlier cluster in it is deleted."""
+        if not isinstance(nodes, int) or nodes < 1:
+            raise SettingError(f"`nodes` is a number from 1, not {nodes!r:.40}")
+        self._count, self._data_dir = nodes, data_dir
+        self._running: tuple[ClusterControl, asyncio.AbstractEventLoop] | None = None
+        self._stack: ExitStack | None = None
 
-        Args:
-            data_dir: holds the settings, logs and data; an earlier cluster in it continues.
-            nodes: by default as many as `data_dir` has, 5 if it is new.
-            base_port: the HTTP port of n1; by default a free one.
-            fresh: delete an earlier cluster in `data_dir`.
-            say: takes the progress of the start, and the line of each verb.
-        """
-        self.data_dir = data_dir
-        self.base_port = base_port or free_base_port((nodes or NODES_DEFAULT) + ADDED_MAX)
-        self.history: deque[tuple[str, str]] = deque(maxlen=_HISTORY_MAX)
-        self._wired = wired(data_dir, nodes=nodes, base_port=self.base_port, fresh=fresh, say=say)
-        self._say = say
-        self._stack = AsyncExitStack()
-        self._lock = asyncio.Lock()
-        self._cuts = frozenset[Way]()
-        self._delays_ms: Mapping[Way, int] = {}
-        self._added = 0
-
-    async def __aenter__(self) -> Self:
-        running = await self._stack.enter_async_context(self._wired)
-        self._local, self._mesh, self._no_toxiproxy = running
+    def __enter__(self) -> Self:
+        try:
+            self._running = self._begin().result()
+        except BaseException:
+            self.__exit__()
+            raise
         return self
 
-    async def __aexit__(self, *raised: Any) -> None:  # noqa: ANN401  passed on as it is
-        await self._stack.__aexit__(*raised)
+    def __exit__(self, *_: object) -> None:
+        stack, self._stack, self._running = self._stack, None, None
+        if stack is not None:
+            stack.close()
+
+    async def __aenter__(self) -> Self:
+        try:
+            self._running = await asyncio.shield(asyncio.wrap_future(self._begin()))
+        except BaseException:
+            await self.__aexit__()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await asyncio.to_thread(self.__exit__)
 
     @property
-    def nodes(self) -> Mapping[str, NodeProcess]:
-        """The processes by name, without those that have left."""
-        return {node.name: node for node in self._local.nodes.values()}
+    def nodes(self) -> list[str]:
+        """The names of the members, the newest last."""
+        return list(self._control.nodes)
 
     def url(self, node: str) -> str:
         """The HTTP address of a node."""
-        return self._named(node)[0].url
+        return self._control.url(node)
+
+    def redis_url(self, node: str) -> str:
+        """The address of a node for Redis clients."""
+        return self._control.redis_url(node)
 
     def client(self, *nodes: str) -> Client:
-        """A client that knows only these nodes; by default all."""
-        return Client([node.url for node in self._named(*nodes or self.nodes)], **NO_LOGIN)
+        """An asyncio client that knows only these nodes; by default all."""
+        return self._control.client(*nodes)
 
-    def show(self) -> Situation:
-        """What is broken now."""
-        return Situation(
-            nodes={name: ShownNode(node.url, node.state) for name, node in self.nodes.items()},
-            cuts=[(way.source, way.target) for way in sorted(self._cuts)],
-            delays=[(way.source, way.target, ms) for way, ms in sorted(self._delays_ms.items())],
-            no_toxiproxy=self._no_toxiproxy,
-        )
+    def sync_client(self, *nodes: str) -> SyncClient:
+        """A blocking client that knows only these nodes; by default all."""
+        return SyncClient(self._control.urls(*nodes), **NO_LOGIN)
 
-    async def describe(self) -> str:
-        """What is broken now and what that means, in a line."""
-        await self._require_proxies()
-        situation = self.show()
-        faults = "; ".join(situation.faults()) or "All nodes reach each other"
-        if not self._serving:
-            return f"{faults}. No node serves."
-        return f"{faults}. {situation.meaning(await observations.primaries(self._serving[0]))}"
+    def split(self, *sides: str) -> Fault:
+        """Cut the links between these sides. Nodes that are not named are another side."""
+        return self.fault(FaultSpec.of("split", *sides))
 
-    # -- the network -----------------------------------------------------------------------------
-
-    async def split(self, *sides: str) -> str:
-        """Cut exactly the links between these sides. Nodes that are not named are another side."""
-        async with self._turn():
-            groups = parse_groups(sides, self.nodes)
-            if rest := [name for name in self.nodes if not any(name in side for side in groups)]:
-                groups.append(rest)
-            if len(groups) < 2:
-                raise SettingError("a split needs two sides, such as: n1,n2 n3,n4,n5")
-            await self._set_links(links.split(groups), self._delays_ms)
-            return self._record(["split", *sides], await self._noticed())
-
-    async def cut(self, source: str, target: str, *, one_way: bool = False) -> str:
+    def cut(self, source: str, target: str, *, one_way: bool = False) -> Fault:
         """Drop all bytes between two groups; with `one_way`, only those that `source` sends."""
-        async with self._turn():
-            groups = parse_groups([source, target], self.nodes)
-            ways = links.one_way(*groups) if one_way else links.split(groups)
-            await self._set_links(self._cuts | ways, self._delays_ms)
-            words = ["cut", source, target, "--one-way" * one_way]
-            return self._record(words, await self._noticed())
+        return self.fault(FaultSpec.of("cut", source, target, one_way=one_way))
 
-    async def delay(self, source: str, target: str = "", *, delay_ms: int) -> str:
+    def delay(self, source: str, target: str = "", *, delay_ms: int = DELAY_MS_DEFAULT) -> Fault:
         """Delay the bytes in both directions between `source` and `target`, or all other nodes."""
-        if not 0 <= delay_ms <= DELAY_MS_MAX:
-            raise SettingError(f"a delay is from 0 to {DELAY_MS_MAX} ms; for more, cut the link")
-        async with self._turn():
-            delays_ms = dict.fromkeys(self._ways_between(source, target), delay_ms)
-            await self._set_links(self._cuts, {**self._delays_ms, **delays_ms})
-            return self._record(
-                ["delay", source, target, f"--ms {delay_ms}"], await self._noticed()
-            )
+        groups = [source, target] if target else [source]
+        return self.fault(FaultSpec.of("delay", *groups, delay_ms=delay_ms))
 
-    async def heal(self, source: str = "", target: str = "") -> str:
-        """End the cuts and delays between two groups, of one, or all, and wait for the hints."""
-        async with self._turn():
-            ways = self._cuts.union(self._delays_ms)
-            if source or target:
-                ways = self._ways_between(source, target)
-            delivered = await observations.hints_delivered(self._serving)
-            await self._set_links(self._cuts - ways, {**self._delays_ms, **dict.fromkeys(ways, 0)})
-            return self._record(["heal", source, target], await self._repaired(delivered))
-
-    def _ways_between(self, source: str, target: str) -> frozenset[Way]:
-        groups = parse_groups([source, target] if target else [source], self.nodes)
-        if ways := links.split(groups if target else [*groups, self.nodes]):
-            return ways
-        raise SettingError(f"{source} has no link to another node; add one first")
-
-    async def _set_links(self, cuts: frozenset[Way], delays_ms: Mapping[Way, int]) -> None:
-        delays_ms = {way: delay_ms for way, delay_ms in delays_ms.items() if delay_ms}
-        if self._mesh is None:
-            if cuts or delays_ms:
-                raise ServerMissing(f"split, cut and delay are missing. {self._no_toxiproxy}")
-            return
-        toxics: dict[Link, list[Toxic]] = {}
-        for way, delay_ms in delays_ms.items():
-            for link, stream in way.streams:
-                toxics.setdefault(link, []).append(links.latency(stream, delay_ms))
-        self._cuts, self._delays_ms = cuts, delays_ms
-        await self._mesh.apply("delays", links.disturb_each("delay", toxics))
-        await self._mesh.cut("cuts", cuts, CutKind.DROP)
-
-    # -- processes -------------------------------------------------------------------------------
-
-    async def kill(self, nodes: str) -> str:
+    def kill(self, nodes: str) -> Fault:
         """End processes with SIGKILL. Their data stays."""
-        async with self._turn():
-            for node in self._named(nodes):
-                await node.kill()
-            return self._record(["kill", nodes], await self._noticed())
+        return self.fault(FaultSpec.of("kill", nodes))
 
-    async def pause(self, nodes: str) -> str:
+    def pause(self, nodes: str) -> Fault:
         """Freeze processes with SIGSTOP. Their connections stay open."""
-        async with self._turn():
-            named = self._named(nodes)
-            if down := [node.name for node in named if node.pid is None]:
-                raise SettingError(f"{down[0]} does not run, so it cannot pause; start it first")
-            for node in named:
-                node.pause()
-            return self._record(["pause", nodes], await self._noticed())
+        return self.fault(FaultSpec.of("pause", nodes))
 
-    async def start(self, nodes: str = "") -> str:
-        """Restart or resume these nodes, or all, and wait for the hints."""
-        async with self._turn():
-            named = self._named(nodes or ",".join(self.nodes))
-            for node in named:
-                node.resume()
-            delivered = await observations.hints_delivered(self._serving)
-            for node in named:
-                if node.pid is None:
-                    await node.start()
-            ready = (node.ready() for node in named)
-            for failure in await asyncio.gather(*ready, return_exceptions=True):
-                if failure is not None:
-                    raise failure
-            return self._record(["start", nodes], await self._repaired(delivered))
+    def lose_replies(self, nodes: str) -> Fault:
+        """These nodes carry out clients' requests, and the connection closes before the reply."""
+        return self.fault(FaultSpec.of("lose-replies", nodes))
 
-    # -- members ---------------------------------------------------------------------------------
+    def clock(self, nodes: str, offset_s: float) -> Fault:
+        """Restart nodes with a clock that is so far ahead."""
+        return self.fault(FaultSpec.of("clock", nodes, offset_s=offset_s))
 
-    async def add(self) -> str:
+    def fault(self, words: FaultSpec | str) -> Fault:
+        """Begin a fault that is given in words, such as "split n1,n2 n3,n4,n5"."""
+        fault, key = FaultSpec.parse(str(words)), object()
+        noticed = self._change(lambda control: control.make(fault, key))
+        return Fault(noticed, lambda: self._submit(lambda control: control.undo(key)))
+
+    def heal(self, source: str = "", target: str = "") -> Change:
+        """End the faults between two groups, of one, or all. It starts and resumes no node."""
+        return Change(self._change(lambda control: control.heal(source, target)))
+
+    def start(self, nodes: str = "") -> Change:
+        """Restart or resume these nodes, or all."""
+        return Change(self._change(lambda control: control.start(nodes)))
+
+    def recover(self) -> Change:
+        """End all faults, start all nodes, and wait until all replicas are equal."""
+        return Change(self._change(ClusterControl.recover))
+
+    def add(self) -> Change:
         """Start a new node, and wait until it has its partitions."""
-        async with self._turn():
-            self._require_whole()
-            if self._added == ADDED_MAX:
-                raise SettingError(f"{ADDED_MAX} nodes can join in one run; restart to add more")
-            before = len(self.nodes)
-            try:
-                [node] = await self._local.add()
-            finally:
-                self._added += len(self.nodes) - before
-            await self._moved()
-            primaries = await observations.primaries(node)
-            share = f"{sum(node.name in replicas for replicas in primaries)} of {len(primaries)}"
-            said = f"{node.name} has joined at {node.url}, and is a primary of {share} partitions."
-            return self._record(["add"], said)
+        return Change(self._change(ClusterControl.add))
 
-    async def leave(self, nodes: str) -> str:
+    def leave(self, nodes: str) -> Change:
         """Let nodes hand over their partitions and exit."""
-        async with self._turn():
-            names = [node.name for node in self._named(nodes)]
-            self._require_whole()
-            async with self._serving[0].client(_NOTICED_S_MAX) as client:
-                try:
-                    plan = await client.plan_changes({"leave": names})
-                except DynamoError as error:
-                    raise SettingError(f"{nodes} cannot leave: {error}") from error
-                await client.commit_plan(str(plan["plan"]))
-            await self._moved()
-            said = f"{','.join(names)} left, and {','.join(self.nodes)} now hold all partitions."
-            return self._record(["leave", nodes], said)
+        return Change(self._change(lambda control: control.leave(nodes)))
 
-    def _require_whole(self) -> None:
-        if faults := self.show().faults():
-            raise SettingError(
-                f"moving partitions needs all nodes and links ({'; '.join(faults)}):"
-                " run heal and start first"
-            )
-
-    async def _moved(self) -> None:
-        try:
-            await self._local.settled()
-        except StartupError as error:
-            raise ClusterError(f"the change has begun and goes on, but {error}") from error
-        await self._noticed()
-
-    # -- what all verbs share --------------------------------------------------------------------
+    def reset(self) -> Change:
+        """Restart the cluster healed, empty, and with its first members, at the same addresses."""
+        return Change(self._change(ClusterControl.reset))
 
     @property
-    def _serving(self) -> list[NodeProcess]:
-        return [node for node in self.nodes.values() if node.state is ProcessState.SERVING]
+    def _control(self) -> ClusterControl:
+        if self._running is None:
+            raise SettingError("the cluster runs only inside `with` or `async with`")
+        return self._running[0]
 
-    def _named(self, *groups: str) -> list[NodeProcess]:
-        return [self.nodes[name] for group in parse_groups(groups, self.nodes) for name in group]
+    def _submit(self, work: _Work) -> Future[str]:
+        begun = work(self._control)
+        assert self._running is not None
+        return asyncio.run_coroutine_threadsafe(begun, self._running[1])
 
-    @asynccontextmanager
-    async def _turn(self) -> AsyncIterator[None]:
-        try:
-            async with asyncio.timeout(_TURN_S_MAX):
-                await self._lock.acquire()
-        except TimeoutError:
-            raise SettingError("earlier verbs are still under way; try again after them") from None
-        try:
-            await self._require_proxies()
-            # Commands such as `dynamo remove` change the members too.
-            await self._local.drop(await ask_removed(self._serving))
-            yield
-        finally:
-            self._lock.release()
+    def _change(self, work: _Work) -> Future[str]:
+        made = Future[str]()
 
-    async def _require_proxies(self) -> None:
-        try:
-            if self._mesh is not None:
-                await self._mesh.states()
-        except MeshError as error:
-            raise ServerMissing(
-                f"the network between the nodes has failed ({error}); stop the cluster and start it"
-                " again, which keeps its data"
-            ) from error
+        async def reporting(control: ClusterControl) -> str:
+            ON_CHANGE.set(lambda: made.done() or made.set_result(""))
+            return await work(control)
 
-    def _record(self, words: Sequence[str], said: str) -> str:
-        self.history.append((" ".join(["dynamo demo", *filter(None, words)]), said))
-        self._say(f"{words[0]}: {said}")
-        return said
+        noticed = self._submit(reporting)
+        wait([noticed, made] if _is_in_loop() else [noticed], return_when=FIRST_COMPLETED)
+        if noticed.done():
+            noticed.result()
+        return noticed
 
-    async def _noticed(self) -> str:
-        await _until_none(lambda: observations.why_unnoticed(self._serving, self.show()))
-        return await self.describe()
+    def _begin(self) -> Future[tuple[ClusterControl, asyncio.AbstractEventLoop]]:
+        if self._stack is not None:
+            raise SettingError("the cluster runs already")
+        self._stack = stack = ExitStack()
+        data_dir = self._data_dir or stack.enter_context(tempfile.TemporaryDirectory("-dynamo"))
+        started = Future[tuple[ClusterControl, asyncio.AbstractEventLoop]]()
+        stopping = Future[None]()
 
-    async def _repaired(self, delivered_before: int) -> str:
-        """Wait for the hints that can travel. Says how many did, and which keys are in conflict."""
+        async def run() -> None:
+            main, loop = asyncio.current_task(), asyncio.get_running_loop()
+            assert main is not None
+            asyncio.wrap_future(stopping).add_done_callback(lambda _: main.cancel())
+            control = ClusterControl(Path(data_dir), nodes=self._count, fresh=True, for_tests=True)
+            async with control:
+                started.set_result((control, loop))
+                await asyncio.Future()
 
-        async def why_undelivered() -> str:
-            for holder, target in await observations.hints_held(self._serving):
-                if self.show().expects_up(holder, target):
-                    return f"{holder} still holds hints for {target}"
-            return ""
+        def run_thread() -> None:
+            try:
+                with suppress(asyncio.CancelledError):
+                    asyncio.run(run())
+            except Exception as error:
+                if started.done():
+                    raise
+                started.set_exception(error)
 
-        described = await self._noticed()
-        await _until_none(why_undelivered)
-        delivered = await observations.hints_delivered(self._serving) - delivered_before
-        said = [described if self.show().faults() else "All nodes reach each other."]
-        said.append(f"{pluralize(delivered, 'hint was', 'hints were')} delivered.")
-        if waiting := (await observations.hints_held(self._serving)).total():
-            said.append(f"{pluralize(waiting, 'hint still waits', 'hints still wait')}.")
-        if len(self.show().sides) == 1:
-            said.append(await observations.conflicts(self._serving[0]))
-        return " ".join(said)
+        thread = threading.Thread(target=run_thread, name="BreakableCluster", daemon=True)
+        thread.start()
+        stack.callback(thread.join)  # every step of the stop has a deadline
+        stack.callback(stopping.set_result, None)
+        return started
 
 
-async def _until_none(obstacle: Callable[[], Awaitable[str]]) -> None:
-    why = "the nodes do not answer"
-
-    async def is_gone() -> bool:
-        nonlocal why
-        try:
-            why = await obstacle()
-        except DynamoError as error:
-            why = str(error)
-        return not why
-
-    if not await until(is_gone, within_s=_NOTICED_S_MAX):
-        raise ClusterError(f"the change is made, but after {_NOTICED_S_MAX:g} s {why}")
+def _is_in_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True

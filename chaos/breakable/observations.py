@@ -47,13 +47,16 @@ async def hints_held(nodes: Iterable[NodeProcess]) -> Counter[tuple[str, str]]:
     return +held
 
 
-async def hints_delivered(nodes: Iterable[NodeProcess]) -> int:
-    """How many hints these processes have delivered since they started."""
-    total = 0
-    for node in nodes:
-        async with node.client(ASK_S_MAX) as client:
-            total += cast("int", (await client.stats())["hints_delivered_total"])
-    return total
+async def hints_delivered(node: NodeProcess) -> int:
+    """How many hints this process has delivered since it started."""
+    async with node.client(ASK_S_MAX) as client:
+        return cast("int", (await client.stats())["hints_delivered_total"])
+
+
+async def why_unequal(node: NodeProcess) -> str:
+    """Says so if the replicas of some key differ; "" if none do."""
+    async with node.client(ASK_S_MAX) as client:
+        return "" if (await client.divergence(keys_max=1))["equal"] else "replicas still differ"
 
 
 async def primaries(node: NodeProcess) -> list[Sequence[str]]:

@@ -29,12 +29,14 @@ class Situation(Struct, frozen=True, kw_only=True):
     Attributes:
         cuts: (source, target), where nothing that the source sends reaches the target.
         delays: (source, target, milliseconds).
+        others: a sentence for each wrong clock, and each node that loses replies.
         no_toxiproxy: why links cannot be broken; empty if they can.
     """
 
     nodes: Mapping[str, ShownNode]
     cuts: Sequence[tuple[str, str]] = ()
     delays: Sequence[tuple[str, str, int]] = ()
+    others: Sequence[str] = ()
     no_toxiproxy: str = ""
 
     @property
@@ -83,6 +85,7 @@ class Situation(Struct, frozen=True, kw_only=True):
             *(f"{a} cut off from {b}" for a, b in _bundled(both)),
             *(f"{a} cannot send to {b}" for a, b in _bundled(set(self.cuts) - set(both))),
             *(f"{ms} between {a} and {b}" for ms in slow for a, b in _bundled(slow[ms])),
+            *self.others,
         ]
 
     def meaning(self, primaries: Sequence[Sequence[str]]) -> str:

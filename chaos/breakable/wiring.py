@@ -1,5 +1,7 @@
 """Starts a local cluster whose nodes reach each other through Toxiproxy."""
 
+import asyncio
+import shutil
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
@@ -7,13 +9,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from chaos.access.mesh import Mesh, NodePorts
+from chaos.access.mesh import Mesh, NodePorts, Route
+from chaos.breakable.forked import forked_nodes
 from chaos.errors import MeshError, ServerMissing, SettingError
+from chaos.model.links import Link
 from chaos.toxiproxy.getting import Say, toxiproxy
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import REDIS_PORT_OFFSET, RPC_PORT_OFFSET, LocalCluster
 from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, number_of
+from dynamo.local.node_process import NodeProcess
+from dynamo.local_clusters import HISTORY
 from dynamo.settings import Settings
 
 NODES_MAX: Final = 20
@@ -28,6 +34,16 @@ _SETTINGS: Final = Settings(
 )
 """For a new directory: a ring that can be drawn, buckets that keep siblings, and prompt handoff."""
 
+_FOR_TESTS: Final = Settings(
+    cluster=ClusterConfig(partitions=64), node=replace(_SETTINGS.node, anti_entropy_interval_s=1.0)
+)
+"""Buckets have the defaults that the application will meet in production."""
+
+CLIENTS: Final = ("http", "redis")
+"""In a cluster for tests, the sources of the links that clients use."""
+
+_EMPTY: Final = "empty"
+
 
 class Wired(NamedTuple):
     """Running nodes and their network. Without a mesh, `no_toxiproxy` says why."""
@@ -39,9 +55,11 @@ class Wired(NamedTuple):
 
 @asynccontextmanager
 async def wired(
-    data_dir: Path, *, nodes: int | None, base_port: int, fresh: bool, say: Say
+    data_dir: Path, *, nodes: int | None, base_port: int, fresh: bool, for_tests: bool, say: Say
 ) -> AsyncIterator[Wired]:
     """Run the nodes until the block ends. If there is no Toxiproxy, they connect directly.
+
+    A cluster `for_tests` has proxies for its clients too, and can be `emptied`.
 
     Raises:
         SettingError, ConfigError, StartupError: the nodes cannot start.
@@ -56,6 +74,10 @@ async def wired(
     http_ports = {name: base_port + number_of(name) - 1 for name in names}
     ports = [NodePorts(name, port + RPC_PORT_OFFSET, port) for name, port in http_ports.items()]
     redis_ports = [port + REDIS_PORT_OFFSET for port in http_ports.values()]
+    routes = {
+        Link("redis", name): Route(port) for name, port in zip(names, redis_ports, strict=True)
+    }
+    clients = CLIENTS if for_tests else ()
     mesh: Mesh | None = None
 
     def through_mesh(config: NodeConfig) -> NodeConfig:
@@ -65,10 +87,13 @@ async def wired(
 
     async with AsyncExitStack() as stack:
         no_toxiproxy = ""
+        forked = (
+            await stack.enter_async_context(forked_nodes(directory.path)) if for_tests else None
+        )
         try:
             api, _ = await stack.enter_async_context(toxiproxy(directory.path, say))
             mesh = await stack.enter_async_context(
-                Mesh(api, ports, clock_s=time.monotonic, avoid=redis_ports)
+                Mesh(api, ports, clients, clock_s=time.monotonic, routes=routes, avoid=redis_ports)
             )
         except (ServerMissing, MeshError) as error:
             no_toxiproxy = str(error)
@@ -77,8 +102,33 @@ async def wired(
             data_dir,
             nodes=nodes,
             base_port=base_port,
-            shared=shared,
+            shared=_FOR_TESTS if for_tests else shared,
             adjust=through_mesh,
             serves_redis=True,
+            node_type=forked or NodeProcess,
         ) as local:
+            if for_tests:
+                await local.stop()
+                await asyncio.to_thread(_copy_nodes, directory.path, directory.path / _EMPTY)
+                await local.start()
             yield Wired(local, mesh, no_toxiproxy)
+
+
+async def emptied(local: LocalCluster) -> None:
+    """Restart a cluster for tests on the data that it had at first.
+
+    Nothing else removes bucket types, users and new members, and a new cluster is slow to form.
+    """
+    await asyncio.gather(*(node.kill() for node in local.nodes.values()))
+    await local.stop()
+    await asyncio.to_thread(_copy_nodes, local.data_dir / _EMPTY, local.data_dir)
+    await local.start()
+
+
+def _copy_nodes(source: Path, target: Path) -> None:
+    """Replace the nodes of `target`. The logs of those that stay are kept."""
+    (target / HISTORY).unlink(missing_ok=True)
+    for home in target.glob("n[0-9]*"):
+        shutil.rmtree(home / DATA if (source / home.name).exists() else home)
+    for data in source.glob(f"n[0-9]*/{DATA}"):
+        shutil.copytree(data, target / data.relative_to(source))

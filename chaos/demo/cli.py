@@ -138,7 +138,7 @@ def delay() -> None:
 @click.argument("source", default="")
 @click.argument("target", default="")
 def heal() -> None:
-    """End cuts and delays, and report hints and conflicts.
+    """End cuts, delays and wrong clocks; report conflicts.
 
     It heals all links, those of SOURCE, or those between SOURCE and TARGET. It starts no node.
     """
@@ -154,6 +154,16 @@ def kill() -> None:
 @click.argument("nodes")
 def pause() -> None:
     """Freeze nodes, while their connections stay open."""
+
+
+@demo.command(
+    epilog=_examples("clock n2 +30", "clock n4,n5 -2.5"),
+    context_settings={"ignore_unknown_options": True},  # such as -2.5
+)
+@click.argument("nodes")
+@click.argument("offset_s", metavar="SECONDS", type=float)
+def clock() -> None:
+    """Restart nodes with a clock that is ahead or behind."""
 
 
 @demo.command(epilog=_examples("start", "start n2"))

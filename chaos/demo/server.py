@@ -7,16 +7,17 @@ import socket
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from chaos.breakable.cluster import BreakableCluster
+from chaos.breakable.control import ClusterControl
 from chaos.demo.page.routes import add_page
 from chaos.errors import LabError, SettingError
 from chaos.host.ports import HOST, is_free
+from chaos.model.verbs import FaultSpec
 from chaos.toxiproxy.getting import Say
 from dynamo.errors import DynamoError
 from dynamo.net.browser_guard import refusal_reason
@@ -29,33 +30,24 @@ _STOP_S_MAX: Final = 0.2  # then the verbs that are under way are cancelled
 class Demo(NamedTuple):
     """A running demo, and the address of its page."""
 
-    cluster: BreakableCluster
+    cluster: ClusterControl
     url: str
 
 
 class _Verb(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    verb: Literal["split", "cut", "delay", "heal", "kill", "pause", "start", "add", "leave", "show"]
+    verb: str
     sides: tuple[str, ...] = ()
     source: str = ""
     target: str = ""
     nodes: str = ""
     one_way: bool = False
-    delay_ms: int = -1
+    delay_ms: int = 0
+    offset_s: float = 0.0
 
-    def run(self, cluster: BreakableCluster) -> Awaitable[str]:
+    def run(self, cluster: ClusterControl) -> Awaitable[str]:
         match self.verb:
-            case "split":
-                return cluster.split(*self.sides)
-            case "cut":
-                return cluster.cut(self.source, self.target, one_way=self.one_way)
-            case "delay":
-                return cluster.delay(self.source, self.target, delay_ms=self.delay_ms)
             case "heal":
                 return cluster.heal(self.source, self.target)
-            case "kill":
-                return cluster.kill(self.nodes)
-            case "pause":
-                return cluster.pause(self.nodes)
             case "start":
                 return cluster.start(self.nodes)
             case "add":
@@ -64,9 +56,19 @@ class _Verb(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 return cluster.leave(self.nodes)
             case "show":
                 return _shown(cluster)
+        groups = self.sides or (self.source or self.nodes, *filter(None, [self.target]))
+        return cluster.make(
+            FaultSpec.of(
+                self.verb,
+                *groups,
+                one_way=self.one_way,
+                delay_ms=self.delay_ms,
+                offset_s=self.offset_s,
+            )
+        )
 
 
-async def _shown(cluster: BreakableCluster) -> str:
+async def _shown(cluster: ClusterControl) -> str:
     rows = (f"{name:<4}{node.url}  {node.state}" for name, node in cluster.nodes.items())
     return "\n".join([*rows, await cluster.describe()])
 
@@ -80,8 +82,8 @@ async def running_demo(
     fresh: bool = False,
     say: Say = lambda line: None,
 ) -> AsyncIterator[Demo]:
-    """Run a `BreakableCluster`, and its server on the port below that of n1, or else a free one."""
-    cluster = BreakableCluster(data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=say)
+    """Run a `ClusterControl`, and its server on the port below that of n1, or else a free one."""
+    cluster = ClusterControl(data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=say)
     async with cluster:
         runner = web.AppRunner(_application(cluster), access_log=None, shutdown_timeout=_STOP_S_MAX)
         await runner.setup()
@@ -94,7 +96,7 @@ async def running_demo(
             await runner.cleanup()
 
 
-def _application(cluster: BreakableCluster) -> web.Application:
+def _application(cluster: ClusterControl) -> web.Application:
     async def run_verb(request: web.Request) -> web.Response:
         verb = msgspec.json.decode(await request.read(), type=_Verb)
         return web.json_response({"said": await verb.run(cluster)})

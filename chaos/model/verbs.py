@@ -25,6 +25,9 @@ DELAY_MS_DEFAULT: Final = 200
 DELAY_MS_MAX: Final = 5000
 OFFSET_S_MAX: Final = 86_400
 
+LOST_REPLY: Final = links.reset_peer(Stream.DOWNSTREAM)
+"""The connection closes in place of the reply, so that a client without a timeout goes on too."""
+
 Group = tuple[str, ...]
 
 
@@ -211,9 +214,7 @@ def _delay(fault: FaultSpec, lab: _Lab) -> Iterable[FaultPlan]:
 
 
 def _lose_replies(fault: FaultSpec, lab: _Lab) -> Iterable[FaultPlan]:
-    # The connection closes in place of the reply, so that a client without a timeout goes on too.
-    reset = [links.reset_peer(Stream.DOWNSTREAM)]
-    toxics = {Link(client, node): reset for client in lab.clients for node in fault.nodes}
+    toxics = {Link(client, node): [LOST_REPLY] for client in lab.clients for node in fault.nodes}
     yield Disturbed(kind="reset", toxics=toxics, said=fault.sentence)
 
 

@@ -77,6 +77,7 @@ class LocalCluster:
         command: Sequence[str] = COMMAND,
         serves_redis: bool = False,
         secure: bool = False,
+        node_type: Callable[..., NodeProcess] = NodeProcess,
     ) -> None:
         """Describe the cluster. Starts nothing yet.
 
@@ -93,6 +94,7 @@ class LocalCluster:
             command: the command to run instead of `python -m dynamo`.
             serves_redis: open the Redis port of each node, unless another program has it.
             secure: use TLS and require logins, from now on; see `credentials`.
+            node_type: makes the nodes, from the arguments of `NodeProcess`.
         """
         self.nodes: dict[NodeId, NodeProcess] = {}
         self.data_dir = data_dir
@@ -102,6 +104,7 @@ class LocalCluster:
         self._shared_settings = shared
         self._adjust_config = adjust
         self._command = command
+        self._node_type = node_type
         self._serves_redis = serves_redis
         self.is_secure = secure
         self._directory: ClusterDirectory | None = None
@@ -290,7 +293,7 @@ class LocalCluster:
     def _make_node(self, settings: Settings) -> NodeProcess:
         directory = self._locked_directory()
         home = directory.node_directory(settings.node.node_id)
-        node = NodeProcess(settings, home, directory.lock_fd, command=self._command)
+        node = self._node_type(settings, home, directory.lock_fd, command=self._command)
         if node.log_path.exists():
             node.log_path.replace(home / "log.old")
         self.nodes[node.node_id] = node

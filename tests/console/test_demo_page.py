@@ -17,6 +17,7 @@ from chaos.demo.server import running_demo
 from chaos.host.waiting import until
 from chaos.model.modes import Mode
 from chaos.model.recording import Placement
+from chaos.model.verbs import FaultSpec
 from chaos.predictions.availability import READ, Asked, all_but, predicted_percent
 from tests.cluster.harness import free_base_port
 from tests.console.demo_tab import FULL_HD, SMALL, DemoTab
@@ -172,7 +173,7 @@ async def test_n_r_and_w_reach_the_nodes_and_a_new_n_needs_them_all(tab, demo):
 
 
 async def test_gossip_crosses_a_split_when_it_heals_and_the_page_meets_wcag(tab, demo):
-    await demo.cluster.split("n1,n2")
+    await demo.cluster.make(FaultSpec.parse("split n1,n2"))
     await tab.shows("dynamo demo split n1,n2", ".terminal")
     await tab.do("Resume load", "Gossip a change")
     await expect(tab.row("n2")).to_contain_text("from n1")

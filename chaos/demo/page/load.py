@@ -12,7 +12,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from chaos.breakable.cluster import BreakableCluster
+from chaos.breakable.control import ClusterControl
 from chaos.demo.page.clients import BUCKET, Clients, keys_of
 from chaos.demo.page.score import Result, Score
 from chaos.demo.page.watch import Watch
@@ -46,7 +46,7 @@ class LoadChange(Struct, frozen=True, forbid_unknown_fields=True):
 class Load:
     """The page's clients, which share a fixed rate of requests."""
 
-    def __init__(self, cluster: BreakableCluster, watch: Watch) -> None:
+    def __init__(self, cluster: ClusterControl, watch: Watch) -> None:
         self._cluster = cluster
         self._watch = watch
         self._clients = {kind: Clients(kind) for kind in _KINDS}

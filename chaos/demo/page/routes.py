@@ -14,7 +14,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 from msgspec.structs import replace
 
-from chaos.breakable.cluster import BreakableCluster
+from chaos.breakable.control import ClusterControl
 from chaos.demo.page.key import Answer, KeyName, KeyRequest, send
 from chaos.demo.page.load import Load, LoadChange
 from chaos.demo.page.watch import Watch
@@ -36,7 +36,7 @@ _POLICY: Final = (
 _NEWS_BUCKET: Final = "demo-news"
 
 
-def add_page(app: web.Application, cluster: BreakableCluster) -> None:
+def add_page(app: web.Application, cluster: ClusterControl) -> None:
     """Serve the page at `/`. Errors are left to the application's middleware."""
     page = _Page(cluster)
     app.cleanup_ctx.append(page.running)
@@ -60,7 +60,7 @@ class _News(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class _Page:
     """What all open pages share."""
 
-    def __init__(self, cluster: BreakableCluster) -> None:
+    def __init__(self, cluster: ClusterControl) -> None:
         self._cluster = cluster
         self._watch = Watch(cluster)
         self._load = Load(cluster, self._watch)

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from chaos.breakable.cluster import BreakableCluster
+from chaos.breakable.control import ClusterControl
 from chaos.demo.page.key import SHOWN_SIBLINGS_MAX, KeyName, text_of
 from chaos.errors import SettingError
 from dynamo.client.client import Client
@@ -59,7 +59,7 @@ class Watch:
         table: the newest placement that a node has told.
     """
 
-    def __init__(self, cluster: BreakableCluster) -> None:
+    def __init__(self, cluster: ClusterControl) -> None:
         self.key = KeyName("carts", "ann")
         self.place: Place | None = None
         self.table: RoutingTable | None = None

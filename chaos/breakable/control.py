@@ -1,0 +1,408 @@
+"""Breaks and repairs real nodes behind Toxiproxy, for the demo, `exec` and `BreakableCluster`.
+
+    async with ClusterControl(Path("data")) as control:
+        print(await control.make(FaultSpec.parse("split n1,n2 n3,n4,n5")))
+        ...
+        print(await control.heal())
+
+A verb states how things should be, so it can be repeated. It returns once every node's failure
+detector agrees, with a line that says what that means. A client is on the side of the node that it
+asks.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from contextvars import ContextVar
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, Self
+
+from chaos.breakable import observations
+from chaos.breakable.in_force import CUTS, STOPS, InForce, Target
+from chaos.breakable.situation import ShownNode, Situation
+from chaos.breakable.wiring import ADDED_MAX, CLIENTS, emptied, wired
+from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
+from chaos.host.ports import HOST, free_base_port
+from chaos.host.waiting import until
+from chaos.model import links
+from chaos.model.links import CutKind, Effect, Link, Toxic
+from chaos.model.verbs import LOST_REPLY, VERBS, FaultSpec, parse_groups
+from chaos.toxiproxy.getting import Say
+from dynamo.client.client import Client
+from dynamo.core.reports.wording import pluralize
+from dynamo.credentials import NO_LOGIN
+from dynamo.errors import DynamoError, StartupError
+from dynamo.local.cluster_directory import NODES_DEFAULT
+from dynamo.local.node_process import NodeProcess, ProcessState
+from dynamo.local.settling import ask_removed
+
+_NOTICED_S_MAX: Final = 30.0  # two seconds are usual
+_TURN_S_MAX: Final = 60.0
+_HISTORY_MAX: Final = 50
+
+ON_CHANGE: Final = ContextVar[Callable[[], object]]("on_change", default=lambda: None)
+"""Called when a verb has made its change, and only waits for the nodes to follow."""
+
+
+class ClusterControl:
+    """The nodes n1, n2, ..., which run inside `async with`.
+
+    Verbs take a group of nodes as one text, such as "n1,n2", and run one at a time. They raise
+    `SettingError` or `ServerMissing` if they changed nothing, and `ClusterError` if the nodes have
+    not followed a change in time.
+
+    Attributes:
+        history: the last verbs, each as a command of the shell and its line.
+    """
+
+    def __init__(
+        self,
+        data_dir: Path,
+        *,
+        nodes: int | None = None,
+        base_port: int | None = None,
+        fresh: bool = False,
+        for_tests: bool = False,
+        say: Say = lambda line: None,
+    ) -> None:
+        """Describe the cluster. Starts nothing yet.
+
+        Args:
+            data_dir: holds the settings, logs and data; an earlier cluster in it continues.
+            nodes: by default as many as `data_dir` has, 5 if it is new.
+            base_port: the HTTP port of n1; by default a free one.
+            fresh: delete an earlier cluster in `data_dir`.
+            for_tests: see `wired`.
+            say: takes the progress of the start, and the line of each verb.
+        """
+        self.data_dir = data_dir
+        self.base_port = base_port or free_base_port((nodes or NODES_DEFAULT) + ADDED_MAX)
+        self.history: deque[tuple[str, str]] = deque(maxlen=_HISTORY_MAX)
+        self._wired = wired(
+            data_dir,
+            nodes=nodes,
+            base_port=self.base_port,
+            fresh=fresh,
+            for_tests=for_tests,
+            say=say,
+        )
+        self._for_tests = for_tests
+        self._say = say
+        self._stack = AsyncExitStack()
+        self._lock = asyncio.Lock()
+        self._faults = InForce()
+        self._added = 0
+
+    async def __aenter__(self) -> Self:
+        running = await self._stack.enter_async_context(self._wired)
+        self._local, self._mesh, self._no_toxiproxy = running
+        return self
+
+    async def __aexit__(self, *raised: Any) -> None:  # noqa: ANN401  passed on as it is
+        await self._stack.__aexit__(*raised)
+
+    @property
+    def nodes(self) -> Mapping[str, NodeProcess]:
+        """The processes by name, without those that have left."""
+        return {node.name: node for node in self._local.nodes.values()}
+
+    def url(self, node: str) -> str:
+        """The HTTP address of a node."""
+        return f"http://{self._address('http', node)}"
+
+    def redis_url(self, node: str) -> str:
+        """The address of a node for Redis clients."""
+        return f"redis://{self._address('redis', node)}"
+
+    def urls(self, *nodes: str) -> list[str]:
+        """The HTTP addresses of these nodes; by default of all."""
+        return [self.url(node.name) for node in self._named(*nodes or self.nodes)]
+
+    def client(self, *nodes: str) -> Client:
+        """A client that knows only these nodes; by default all."""
+        return Client(self.urls(*nodes), **NO_LOGIN)
+
+    def _address(self, client: str, name: str) -> str:
+        node, *more = self._named(name)
+        if more:
+            raise SettingError(f"an address is that of one node, not of {name}")
+        if self._for_tests and self._mesh is not None:
+            return str(self._mesh.dialled(Link(client, node.name)))
+        return f"{HOST}:{node.config.http_port if client == 'http' else node.config.redis_port}"
+
+    def show(self) -> Situation:
+        """What is broken now."""
+        delays = sorted(self._faults.on_ways("delay").items())
+        return Situation(
+            nodes={name: ShownNode(node.url, node.state) for name, node in self.nodes.items()},
+            cuts=[(way.source, way.target) for way in sorted(self._faults.on_ways(*CUTS))],
+            delays=[(way.source, way.target, one.delay_ms) for way, one in delays if one.delay_ms],
+            others=[
+                replace(fault, groups=((node,),)).sentence
+                for verb in ("lose-replies", "clock")
+                for node, fault in sorted(self._faults.on_nodes(verb).items())
+                if fault.offset_s or verb != "clock"
+            ],
+            no_toxiproxy=self._no_toxiproxy,
+        )
+
+    async def describe(self) -> str:
+        """What is broken now and what that means, in a line."""
+        await self._require_proxies()
+        situation = self.show()
+        faults = "; ".join(situation.faults()) or "All nodes reach each other"
+        if not self._serving:
+            return f"{faults}. No node serves."
+        return f"{faults}. {situation.meaning(await observations.primaries(self._serving[0]))}"
+
+    # -- faults ----------------------------------------------------------------------------------
+
+    async def make(self, fault: FaultSpec, key: object = None) -> str:
+        """Begin a fault. See `InForce.begin` for the `key`."""
+        async with self._turn():
+            self._require_possible(fault.among(self.nodes))
+            self._faults.begin(key, fault, self.nodes)
+            await self._follow(fault.nodes if fault.verb in (*STOPS, "clock") else ())
+            return self._record(str(fault), await self._noticed())
+
+    async def undo(self, key: object) -> str:
+        """End one fault, and wait for the hints."""
+        async with self._turn():
+            return await self._repaired(self._faults.undo(key))
+
+    async def heal(self, source: str = "", target: str = "") -> str:
+        """End the faults between two groups, of one, or all, and wait for the hints.
+
+        Killed and paused nodes stay so until `start`.
+        """
+        async with self._turn():
+            targets: Collection[Target] | None = None
+            if source or target:
+                groups = parse_groups([source, target] if target else [source], self.nodes)
+                ways = links.split(groups if target else [*groups, self.nodes])
+                targets = ways if target else {*ways, *groups[0]}
+            skewed = self._faults.on_nodes("clock")
+            self._faults.end(VERBS.keys() - STOPS, targets)
+            return self._record(f"heal {source} {target}", await self._repaired(skewed))
+
+    async def start(self, nodes: str = "") -> str:
+        """Restart or resume these nodes, or all, and wait for the hints."""
+        async with self._turn():
+            names = [node.name for node in self._named(nodes or ",".join(self.nodes))]
+            self._faults.end(STOPS, names)
+            return self._record(f"start {nodes}", await self._repaired(names))
+
+    async def recover(self) -> str:
+        """End all faults, start all nodes, and wait until all replicas are equal."""
+        async with self._turn():
+            self._faults.end(VERBS)
+            said = await self._repaired(self.nodes)
+            await _until_none(lambda: observations.why_unequal(self._serving[0]))
+            return said
+
+    async def reset(self) -> str:
+        """Return a cluster for tests to how it began: healed, empty, and with its first members."""
+        assert self._for_tests
+        async with self._turn(asks_nodes=False):
+            self._faults, self._added = InForce(), 0
+            await self._set_links()
+            await emptied(self._local)
+            await self._set_links()
+            await _until_none(lambda: observations.why_unnoticed(self._serving, self.show()))
+            return "The cluster is healed and empty."
+
+    def _require_possible(self, fault: FaultSpec) -> None:
+        if fault.verb == "lose-replies" and not self._for_tests:
+            raise SettingError("the demo's clients reach the nodes directly, and lose no replies")
+        if self._mesh is None and fault.verb not in (*STOPS, "clock"):
+            raise ServerMissing(f"split, cut and delay are missing. {self._no_toxiproxy}")
+        down = [name for name in fault.nodes if self.nodes[name].pid is None]
+        if fault.verb == "pause" and down:
+            raise SettingError(f"{down[0]} does not run, so it cannot pause; start it first")
+
+    async def _follow(self, names: Collection[str]) -> None:
+        """Bring all links, and the processes of these nodes, in line with the faults."""
+        changes = [self._set_process(node) for name, node in self.nodes.items() if name in names]
+        failures = await asyncio.gather(*changes, return_exceptions=True)
+        await self._set_links()
+        for failure in filter(None, failures):
+            raise failure
+
+    async def _set_process(self, node: NodeProcess) -> None:
+        clock = self._faults.on_nodes("clock").get(node.name)
+        offset_s = float(clock.offset_s if clock else 0)
+        is_killed = node.name in self._faults.on_nodes("kill")
+        if is_killed:
+            await node.kill()
+        if offset_s != node.config.clock_offset_s:  # a node reads it only when it starts
+            await node.stop()
+            node.reconfigure(lambda config: replace(config, clock_offset_s=offset_s))
+        if is_killed:
+            return
+        if node.pid is None:
+            await node.start()
+        if node.state is ProcessState.STARTING:
+            await node.ready()
+        if node.name in self._faults.on_nodes("pause"):
+            node.pause()
+        else:
+            node.resume()
+
+    async def _set_links(self) -> None:
+        if self._mesh is None:
+            return
+        toxics: dict[Link, list[Toxic]] = {}
+        for way, fault in self._faults.on_ways("delay").items():
+            for link, stream in way.streams if fault.delay_ms else ():
+                toxics.setdefault(link, []).append(links.latency(stream, fault.delay_ms))
+        for node in self._faults.on_nodes("lose-replies"):
+            toxics |= {Link(client, node): [LOST_REPLY] for client in CLIENTS}
+        cuts = links.cut(self._faults.on_ways(*CUTS), CutKind.DROP, self._mesh.links)
+        disturbed = links.disturb_each("fault", toxics).toxics
+        # A dead node refuses connections, which tells a client that its request had no effect.
+        dead = self._faults.on_nodes("kill")
+        effect = Effect(
+            refused=frozenset(link for link in self._mesh.client_links if link.target in dead),
+            toxics={
+                link: {**disturbed.get(link, {}), **cuts.toxics.get(link, {})}
+                for link in {*disturbed, *cuts.toxics}
+            },
+        )
+        await self._mesh.apply("faults", effect)
+
+    # -- members ---------------------------------------------------------------------------------
+
+    async def add(self) -> str:
+        """Start a new node, and wait until it has its partitions."""
+        async with self._turn():
+            self._require_whole()
+            if self._added == ADDED_MAX:
+                raise SettingError(f"{ADDED_MAX} nodes can join in one run; restart to add more")
+            before = len(self.nodes)
+            try:
+                [node] = await self._local.add()
+            finally:
+                self._added += len(self.nodes) - before
+            await self._moved()
+            primaries = await observations.primaries(node)
+            share = f"{sum(node.name in replicas for replicas in primaries)} of {len(primaries)}"
+            url = self.url(node.name)
+            said = f"{node.name} has joined at {url}, and is a primary of {share} partitions."
+            return self._record("add", said)
+
+    async def leave(self, nodes: str) -> str:
+        """Let nodes hand over their partitions and exit."""
+        async with self._turn():
+            names = [node.name for node in self._named(nodes)]
+            self._require_whole()
+            async with self._serving[0].client(_NOTICED_S_MAX) as client:
+                try:
+                    plan = await client.plan_changes({"leave": names})
+                except DynamoError as error:
+                    raise SettingError(f"{nodes} cannot leave: {error}") from error
+                await client.commit_plan(str(plan["plan"]))
+            await self._moved()
+            said = f"{','.join(names)} left, and {','.join(self.nodes)} now hold all partitions."
+            return self._record(f"leave {nodes}", said)
+
+    def _require_whole(self) -> None:
+        if faults := self.show().faults():
+            raise SettingError(
+                f"moving partitions needs all nodes and links ({'; '.join(faults)}):"
+                " run heal and start first"
+            )
+
+    async def _moved(self) -> None:
+        ON_CHANGE.get()()
+        try:
+            await self._local.settled()
+        except StartupError as error:
+            raise ClusterError(f"the change has begun and goes on, but {error}") from error
+        await self._noticed()
+
+    # -- what all verbs share --------------------------------------------------------------------
+
+    @property
+    def _serving(self) -> list[NodeProcess]:
+        return [node for node in self.nodes.values() if node.state is ProcessState.SERVING]
+
+    def _named(self, *groups: str) -> list[NodeProcess]:
+        return [self.nodes[name] for group in parse_groups(groups, self.nodes) for name in group]
+
+    @asynccontextmanager
+    async def _turn(self, *, asks_nodes: bool = True) -> AsyncIterator[None]:
+        try:
+            async with asyncio.timeout(_TURN_S_MAX):
+                await self._lock.acquire()
+        except TimeoutError:
+            raise SettingError("earlier verbs are still under way; try again after them") from None
+        try:
+            await self._require_proxies()
+            if asks_nodes:  # commands such as `dynamo remove` change the members too
+                await self._local.drop(await ask_removed(self._serving))
+            yield
+        finally:
+            self._lock.release()
+
+    async def _require_proxies(self) -> None:
+        try:
+            if self._mesh is not None:
+                await self._mesh.states()
+        except MeshError as error:
+            raise ServerMissing(
+                f"the network between the nodes has failed ({error}); stop the cluster and start it"
+                " again, which keeps its data"
+            ) from error
+
+    def _record(self, words: str, said: str) -> str:
+        self.history.append((f"dynamo demo {words}".rstrip(), said))
+        self._say(f"{words.split()[0]}: {said}")
+        return said
+
+    async def _noticed(self) -> str:
+        ON_CHANGE.get()()
+        await _until_none(lambda: observations.why_unnoticed(self._serving, self.show()))
+        return await self.describe()
+
+    async def _repaired(self, names: Collection[str]) -> str:
+        """`_follow`, and wait for the hints that can travel. Says what became of them."""
+
+        async def why_undelivered() -> str:
+            for holder, target in await observations.hints_held(self._serving):
+                if self.show().expects_up(holder, target):
+                    return f"{holder} still holds hints for {target}"
+            return ""
+
+        try:
+            before = {node.pid: await observations.hints_delivered(node) for node in self._serving}
+        finally:
+            await self._follow(names)
+        described = await self._noticed()
+        await _until_none(why_undelivered)
+        delivered = 0
+        for node in self._serving:
+            delivered += await observations.hints_delivered(node) - before.get(node.pid, 0)
+        said = [described if self.show().faults() else "All nodes reach each other."]
+        said.append(f"{pluralize(delivered, 'hint was', 'hints were')} delivered.")
+        if waiting := (await observations.hints_held(self._serving)).total():
+            said.append(f"{pluralize(waiting, 'hint still waits', 'hints still wait')}.")
+        if len(self.show().sides) == 1:
+            said.append(await observations.conflicts(self._serving[0]))
+        return " ".join(said)
+
+
+async def _until_none(obstacle: Callable[[], Awaitable[str]]) -> None:
+    why = "the nodes do not answer"
+
+    async def is_gone() -> bool:
+        nonlocal why
+        try:
+            why = await obstacle()
+        except DynamoError as error:
+            why = str(error)
+        return not why
+
+    if not await until(is_gone, within_s=_NOTICED_S_MAX):
+        raise ClusterError(f"the change is made, but after {_NOTICED_S_MAX:g} s {why}")
