@@ -28,6 +28,10 @@ Usage: {name} COMMAND [ARGS]...
 
 def run(arguments: Sequence[str], *, prog_name: str) -> None:
     """Run a command of the lab and exit, or say which packages it lacks."""
+    if list(arguments[:1]) in (["exec"], ["new"]):
+        from chaos.commands import without_extra
+
+        without_extra(arguments, prog_name=prog_name)
     if names := missing():
         lack = f"needs packages that are not installed ({', '.join(names)})"
         remedy = command_for_extra("chaos")
@@ -44,7 +48,10 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
     main(arguments, prog_name=prog_name)
 
 
-@click.command(add_help_option=False, context_settings={"ignore_unknown_options": True})
+@click.command(
+    add_help_option=False,
+    context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},  # keeps --
+)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def chaos(arguments: tuple[str, ...]) -> None:
     """Break a test cluster on this machine, and check its promises."""

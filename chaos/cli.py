@@ -17,8 +17,9 @@ from rich.table import Column, Table
 from chaos.checkers.history.entries import BYTES_MAX
 from chaos.checkers.history.judging import LEVELS, decide, judge
 from chaos.checkers.history.reading import read_history
+from chaos.commands import exec_, new
 from chaos.errors import LabError, RecordingError, SettingError
-from chaos.experiments.catalogue import ALL_CUTS, EXPERIMENTS, SETS, named
+from chaos.experiments.catalogue import ALL_CUTS, EXPERIMENTS, SETS
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.matrix import FAULTS, Matrix
 from chaos.experiments.soak import Soak
@@ -28,7 +29,7 @@ from chaos.report.build import write
 from chaos.report.checked import show_checked
 from chaos.report.rebalancing import rebalancing
 from chaos.report.svg import png_of
-from chaos.run import batch
+from chaos.run import batch, files
 from chaos.run.doctor import examine
 from chaos.trial.cluster import Wiring
 
@@ -79,6 +80,9 @@ def main() -> None:
       dynamo chaos run quick
     """  # noqa: D301 - the backslashes are click's
 
+
+main.add_command(exec_)
+main.add_command(new)
 
 _out = click.option(
     "--out",
@@ -150,10 +154,11 @@ def list_() -> None:
 def run(name: str, **options: Unpack[_Options]) -> None:
     """Run the experiment, or set of experiments, called NAME.
 
-    NAME may be an experiment's number too, such as E1.
+    NAME may be an experiment's number too, such as E1, or a file that `new` has written.
     """
     options["cuts"] = options["cuts"] or (SETS[name].cuts if name in SETS else ALL_CUTS)
-    _perform(name, named(name), options)
+    experiments = files.named_or_read(name)
+    _perform(experiments[0].name if files.is_path(name) else name, experiments, options)
 
 
 @main.command()

@@ -184,8 +184,8 @@ def parse_seed(text: str) -> Seed:
     return Seed(_parse_node_id(node_id), parse_address(address))
 
 
-def _read(path: Path) -> dict[str, _Raw]:
-    """Both tables of a file, empty if missing. Checks the names of settings, not their values."""
+def read_toml(path: Path) -> tuple[str, dict[str, object]]:
+    """The text of a file as an editor saved it, and its content. Raises `ConfigError`."""
     try:
         with path.open("rb") as file:
             text = read_text(file)
@@ -194,11 +194,16 @@ def _read(path: Path) -> dict[str, _Raw]:
     except NotText as error:
         raise ConfigError(f"{path}: {error}") from error
     try:
-        raw = tomllib.loads(text)
+        return text, tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"{path}: is not TOML: {error}{_odd_character(text, error)}") from error
     except RecursionError as error:
         raise ConfigError(f"{path}: is nested too deeply") from error
+
+
+def _read(path: Path) -> dict[str, _Raw]:
+    """Both tables of a file, empty if missing. Checks the names of settings, not their values."""
+    _, raw = read_toml(path)
     tables: dict[str, _Raw] = {title: {} for title in _TABLES}
     for title, table in raw.items():
         if title not in tables:

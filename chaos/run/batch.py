@@ -18,7 +18,7 @@ from chaos.model.recording import Recording, load, read_run
 from chaos.report import terminal
 from chaos.report.build import build
 from chaos.report.overview import build_overview
-from chaos.run import runner
+from chaos.run import files, runner
 from chaos.run.judging import judge, notes, spoiled
 from chaos.run.progress import Bar
 from chaos.run.runner import Order
@@ -130,10 +130,12 @@ def arguments_of(directory: Path) -> list[str]:
         RecordingError: the directory does not tell.
     """
     name, runs = _runs_in(directory)
-    command = read_run(runs[0]).command
+    run = read_run(runs[0])
+    command, kept = run.command, files.copy_in(runs[0], run.experiment)
     try:
         words = shlex.split(command)
         typed = words[words.index("chaos") + 1 :]
+        name = str(kept.absolute()) if kept.exists() else name
         return ["run", name, *typed[typed.index("--seed") :]] if name else typed
     except ValueError:
         raise RecordingError(f"{directory} does not say what was run: {command!r}") from None
@@ -156,7 +158,8 @@ def report(directory: Path, console: Console) -> Verdict:
 
 def _report_again(directory: Path, console: Console) -> Judgement:
     recording = load(directory)
-    [experiment] = named(recording.run.experiment)
+    kept = files.copy_in(directory, name := recording.run.experiment)
+    [experiment] = [files.read_experiment(kept)] if kept.exists() else named(name)
     try:
         return _report(experiment, recording, directory, console)
     except (AssertionError, LookupError, RuntimeError, StopIteration, ValueError) as error:
@@ -168,6 +171,7 @@ def _report_again(directory: Path, console: Console) -> Judgement:
 def _report(
     experiment: Experiment, recording: Recording, directory: Path, console: Console
 ) -> Judgement:
+    files.keep(experiment, directory)
     judgement = judge(experiment, recording)
     path = build(recording, judgement, directory, notes(recording))
     terminal.show(console, recording, judgement, path)

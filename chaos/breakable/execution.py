@@ -1,0 +1,192 @@
+"""Runs another program against a real cluster, while faults come and go."""
+
+import asyncio
+import itertools
+import os
+import secrets
+import signal
+import socket
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from random import Random
+from typing import Final, NamedTuple
+
+from aiohttp import web
+
+from chaos.breakable.control import ON_CHANGE, ClusterControl
+from chaos.errors import LabError, ServerMissing
+from chaos.host.ports import HOST
+from chaos.model.verbs import FaultSpec
+from chaos.toxiproxy.getting import Say
+from dynamo.errors import DynamoError
+from dynamo.terminal.options import NODES_VARIABLE
+
+_CALM_S: Final = (0.5, 2.0)
+_LASTS_S: Final = (1.0, 4.0)
+_STOP_S_MAX: Final = 5.0
+_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+
+
+class Turn(NamedTuple):
+    """A calm, and then a fault that lasts so long once the nodes have noticed it."""
+
+    calm_s: float
+    fault: FaultSpec
+    lasts_s: float
+
+
+def turns(seed: int, nodes: Sequence[str], faults: Sequence[FaultSpec]) -> Iterator[Turn]:
+    """Without end: the given faults in their order, or else drawn ones."""
+    rng = Random(seed)
+    for given in itertools.cycle(faults or [None]):
+        yield Turn(rng.uniform(*_CALM_S), given or _drawn(rng, nodes), rng.uniform(*_LASTS_S))
+
+
+def _drawn(rng: Random, nodes: Sequence[str]) -> FaultSpec:
+    one, other = rng.sample(nodes, 2)
+    side = ",".join(sorted(rng.sample(nodes, rng.randint(1, len(nodes) // 2))))
+    words = [
+        *[f"split {side}"] * 3,
+        f"cut {one} {other} --one-way",
+        f"delay {one} --ms {rng.choice([100, 300, 1000])}",
+        f"kill {one}",
+        f"pause {one}",
+        f"lose-replies {one}",
+        f"clock {one} {rng.choice([-30, -3, 3, 30])}",
+    ]
+    return FaultSpec.parse(rng.choice(words)).among(nodes)
+
+
+class Execution:
+    """One run of a command."""
+
+    def __init__(self, command: Sequence[str], schedule: Iterator[Turn], say: Say) -> None:
+        self._command, self._schedule, self._say = command, schedule, say
+        self._process: asyncio.subprocess.Process | None = None
+        self._signal = 0
+        self._begun_s = 0.0
+        self._faults = 0
+        self._wants_calm = asyncio.Event()
+
+    async def run(self, nodes: int) -> int:
+        """The command's exit status, or 128 plus the number of the signal that ended it.
+
+        Raises:
+            LabError, DynamoError: the cluster did not start, or did not follow a fault.
+            OSError: the command cannot be started.
+        """
+        main = asyncio.current_task()
+        assert main is not None
+        for number in _SIGNALS:
+            asyncio.get_running_loop().add_signal_handler(number, self._on_signal, number, main)
+        with tempfile.TemporaryDirectory("-dynamo") as directory, suppress(asyncio.CancelledError):
+            async with ClusterControl(Path(directory), nodes=nodes, for_tests=True) as control:
+                if missing := control.show().no_toxiproxy:
+                    raise ServerMissing(missing)
+                return await self._under_faults(control)
+        return 128 + self._signal
+
+    def _on_signal(self, number: int, main: asyncio.Task[object]) -> None:
+        if self._process is None and not self._signal:
+            self._signal = number
+            main.cancel()
+        elif not (number in (signal.SIGINT, signal.SIGQUIT) and _is_in_foreground()):
+            self._send(number)  # the terminal sends those two to the command itself
+
+    def _send(self, number: int) -> None:
+        if self._process is not None and self._process.returncode is None:
+            with suppress(ProcessLookupError):
+                os.kill(self._process.pid, number)
+
+    async def _under_faults(self, control: ClusterControl) -> int:
+        async def recovered() -> str:
+            self._wants_calm.set()
+            return await asyncio.shield(breaking)
+
+        async with _answering(recovered) as recover_url:
+            variables = {
+                NODES_VARIABLE: ",".join(control.urls()),
+                "DYNAMO_REDIS_URLS": ",".join(map(control.redis_url, control.nodes)),
+                "DYNAMO_RECOVER_URL": recover_url,
+            }
+            breaking = asyncio.create_task(self._break_until_asked(control))
+            try:
+                self._process = process = await asyncio.create_subprocess_exec(
+                    *self._command, env=os.environ | variables
+                )
+                ended = asyncio.create_task(process.wait())
+                await asyncio.wait([ended, breaking], return_when=asyncio.FIRST_COMPLETED)
+                if breaking.done() and (failure := breaking.exception()):
+                    self._send(signal.SIGTERM)
+                    await asyncio.wait([ended], timeout=_STOP_S_MAX)
+                    self._send(signal.SIGKILL)
+                    await ended
+                    raise failure
+                status = await ended
+            finally:
+                breaking.cancel()
+                await asyncio.wait([breaking])
+        if not self._faults:
+            did = "asked to recover" if self._wants_calm.is_set() else "ended"
+            self._say(f"the command {did} before any fault began, so it met none")
+        return status if status >= 0 else 128 - status
+
+    async def _break_until_asked(self, control: ClusterControl) -> str:
+        self._begun_s = asyncio.get_running_loop().time()
+        for turn in self._schedule:
+            if await self._is_asked_within(turn.calm_s):
+                break
+            await self._break(control, turn)
+        await control.recover()
+        self._tell("all is healed, all replicas are equal, and no fault follows")
+        return "recovered\n"
+
+    async def _break(self, control: ClusterControl, turn: Turn) -> None:
+        def begun() -> None:
+            self._faults += 1
+            self._tell(f"{turn.fault.sentence} ({turn.fault})")
+
+        before = ON_CHANGE.set(begun)
+        await control.make(turn.fault, turn)
+        await self._is_asked_within(turn.lasts_s)
+        ON_CHANGE.set(lambda: self._tell("that fault has ended"))
+        await control.undo(turn)
+        ON_CHANGE.reset(before)
+
+    async def _is_asked_within(self, wait_s: float) -> bool:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._wants_calm.wait(), wait_s)
+        return self._wants_calm.is_set()
+
+    def _tell(self, said: str) -> None:
+        self._say(f"{asyncio.get_running_loop().time() - self._begun_s:5.1f} s  {said}")
+
+
+@asynccontextmanager
+async def _answering(work: Callable[[], Awaitable[str]]) -> AsyncIterator[str]:
+    """A URL that answers with the result of `work`. Its path is secret, so no web page finds it."""
+
+    async def handle(_: web.Request) -> web.Response:
+        try:
+            return web.Response(text=await work())
+        except (LabError, DynamoError) as error:
+            return web.Response(text=f"{error}\n", status=503)
+
+    app, path = web.Application(), f"/{secrets.token_hex(8)}"
+    app.router.add_route("*", path, handle)
+    runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.2)
+    await runner.setup()
+    try:
+        listener = socket.create_server((HOST, 0))
+        await web.SockSite(runner, listener).start()
+        yield f"http://{HOST}:{listener.getsockname()[1]}{path}"
+    finally:
+        await runner.cleanup()
+
+
+def _is_in_foreground() -> bool:
+    with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
+        return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    return False

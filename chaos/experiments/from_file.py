@@ -1,0 +1,213 @@
+"""The experiment that a user's file describes. Its captions follow from its plan."""
+
+import asyncio
+import shlex
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from string import ascii_uppercase
+from typing import ClassVar, Final
+
+from chaos.checkers import lost_writes
+from chaos.checkers.last_write_wins import lost_updates
+from chaos.checkers.staleness import read_checks, within
+from chaos.checkers.support.messages import listed, stated
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.file_format import ON_PROCESSES, ExperimentFile, Quorum, TimedFault
+from chaos.experiments.measuring import TAIL_S, as_the_ring_says
+from chaos.model.faults import Scheduled
+from chaos.model.findings import Findings, RuleOutcome, Table, joined
+from chaos.model.links import CutKind, preferred
+from chaos.model.recording import Outcome, Recording, Trial
+from chaos.model.verbs import FaultSpec
+from chaos.model.windows import Window, broken, noticed
+from chaos.toxiproxy.api import together
+from chaos.trial.plan import TrialPlan, crew, in_each
+from chaos.trial.playing import traffics_of
+from chaos.trial.stage import Stage
+from chaos.workloads.registers import Registers
+
+_PREDICTABLE: Final = frozenset({"split", "cut", "kill", "pause"})
+_MEASURES: Final = {
+    "refused": "requests are refused",
+    "stale": "reads are stale",
+    "lost": "acknowledged writes are lost",
+}
+
+_Time = tuple[float, float]
+
+
+class FromFile(Experiment):
+    """One trial with the faults and quorums of a file.
+
+    Faults that all begin and end together count from when the nodes have noticed them.
+
+    Attributes:
+        path: as the user named it.
+        text: the file, which a run keeps.
+    """
+
+    must_hold = (
+        "Buckets with siblings lose no acknowledged write, no deleted value comes back, and"
+        " replicas converge."
+    )
+    file: ClassVar[ExperimentFile]
+    path: ClassVar[str]
+    text: ClassVar[str]
+
+    @property
+    def command(self) -> str:
+        return f"dynamo chaos run {shlex.quote(self.path)}"
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        file, steps, load = self.file, _steps(self.file), self.file.load
+        splits = [fault for fault in map(file.spec, file.faults) if fault.verb == "split"]
+        sides = dict(zip(ascii_uppercase, splits[0].groups, strict=False)) if splits else {}
+        sides = sides or {"all": file.names}
+        clients, kind = [client.name for client in crew(sides)], CutKind(preferred(cuts))
+        modes = [quorum.mode for quorum in file.quorums]
+        plan = TrialPlan(
+            name="faults",
+            title="; ".join(str(file.spec(timed)) for timed in file.faults),
+            nodes=file.names,
+            sides=sides,
+            load=in_each(
+                modes, Registers, load.rate_hz, keys=load.keys, read_fraction=load.read_fraction
+            ),
+            faults=[
+                Scheduled(fault=plan, at_s=at_s, lasts_s=lasts_s, once_known=len(steps) == 1)
+                for (at_s, lasts_s), faults in steps.items()
+                for fault in faults
+                for plan in fault.plans(file.names, clients, kind)
+            ],
+        )
+        return (plan,)
+
+    async def perform(self, stage: Stage) -> None:
+        # Not `play`, which stops only one node at a time.
+        plan, locks = stage.plan, defaultdict[str, asyncio.Lock](asyncio.Lock)
+
+        async def step(time: _Time, faults: Sequence[FaultSpec]) -> None:
+            await asyncio.sleep(time[0])
+            own = [each for each in plan.faults if (each.at_s, each.lasts_s) == time]
+            stopped = (node for one in faults if one.verb in ON_PROCESSES for node in one.nodes)
+            async with AsyncExitStack() as stack:
+                for node in sorted(stopped):  # it may still be starting after an earlier fault
+                    await stack.enter_async_context(locks[node])
+                for each in own:
+                    await stack.enter_async_context(stage.broken(each.fault))
+                if own[0].once_known and _is_predictable(self.file):
+                    await stage.noticed()
+                await stage.last(time[1], listed([fault.sentence for fault in faults]))
+
+        async with stage.load(*traffics_of(plan)):
+            await stage.last(plan.calm_s, "all is well")
+            async with together() as group:
+                for time, faults in _steps(self.file).items():
+                    group.create_task(step(time, faults))
+            await stage.last(plan.after_s, "all is mended")
+
+    def conclude(self, recording: Recording) -> Findings:
+        [trial] = recording.trials
+        found = [_as_expected(trial, self.file.quorums)]
+        return joined([*found, as_the_ring_says([trial])] if _is_predictable(self.file) else found)
+
+
+def experiment_of(file: ExperimentFile, *, name: str, path: str, text: str) -> FromFile:
+    """The experiment of a checked file."""
+    sentences = [file.spec(timed).sentence for timed in file.faults]
+    expected = [
+        _expectation(quorum, measure)
+        for quorum in file.quorums
+        for measure in quorum.expect.ranges()
+    ]
+    captions = {
+        "id": name,
+        "name": name,
+        "title": "; ".join(dict.fromkeys(sentences)),
+        "hypothesis": " ".join(f"W{one[1:]}." for one in expected) or "The file expects nothing.",
+        "faults": " ".join(_caption(file, timed) for timed in file.faults),
+    }
+    if _is_predictable(file):
+        captions["predicted"] = "Which requests are answered follows from where their keys are."
+    made = type("FromFile", (FromFile,), {**captions, "file": file, "path": path, "text": text})
+    experiment: FromFile = made()
+    return experiment
+
+
+def _caption(file: ExperimentFile, timed: TimedFault) -> str:
+    after = f"After {timed.at_s:g} s, for" if timed.at_s else "For"
+    return f"{after} {timed.lasts_s:g} s, {file.spec(timed).sentence}."
+
+
+def _steps(file: ExperimentFile) -> dict[_Time, list[FaultSpec]]:
+    """The faults that begin and end together, by their time.
+
+    They end in reverse order. Restarts take long, so they come last, and all killed nodes at once.
+    """
+    steps, order = defaultdict[_Time, list[FaultSpec]](list), {"clock": 0, "kill": 1}
+    for timed in sorted(file.faults, key=lambda timed: order.get(file.spec(timed).verb, 2)):
+        fault, step = file.spec(timed), steps[timed.at_s, timed.lasts_s]
+        if step and fault.verb == step[-1].verb == "kill":
+            fault = FaultSpec("kill", (step.pop().nodes + fault.nodes,))
+        step.append(fault)
+    return steps
+
+
+def _is_predictable(file: ExperimentFile) -> bool:
+    verbs = {file.spec(timed).verb for timed in file.faults}
+    return len(_steps(file)) == 1 and verbs <= _PREDICTABLE
+
+
+def _expectation(quorum: Quorum, measure: str) -> str:
+    least, most = quorum.expect.ranges()[measure]
+    share = f"at least {least:g}" if most == 100 else f"{least:g} to {most:g}"
+    share = share if least else f"at most {most:g}"
+    return f"with {quorum.mode.name}, {share} % of {_MEASURES[measure]}"
+
+
+def _as_expected(trial: Trial, quorums: Sequence[Quorum]) -> Findings:
+    window = noticed(trial) or broken(trial)
+    assert window is not None
+    window = Window(window.from_s, max(window.until_s - TAIL_S, sum(window) / 2))
+    rules, rows, said = list[RuleOutcome](), [], []
+    for quorum, outcomes in zip(quorums, _measured(trial, window, quorums), strict=True):
+        shares = {name: 100 * sum(of) / len(of) for name, of in outcomes.items() if of}
+        cells = {name: f"{shares[name]:.1f} % of {len(outcomes[name])}" for name in shares}
+        rows.append({"mode": quorum.mode.name} | {name: cells.get(name, "") for name in _MEASURES})
+        told = listed([f"{share:.1f} % of {_MEASURES[name]}" for name, share in shares.items()])
+        said += [f"With {quorum.mode.name}, {told}."] if shares else []
+        rules += [
+            stated(
+                _expectation(quorum, name),
+                trial,
+                cells.get(name, ""),
+                holds=least <= shares.get(name, least) <= most,
+                unknown="" if name in shares else "there was none to count",
+            )
+            for name, (least, most) in quorum.expect.ranges().items()
+        ]
+    table = Table.of(
+        "What the faults cost",
+        f"Requests and answered reads from {window.said}, and the acknowledged writes of the whole"
+        " trial.",
+        rows,
+    )
+    return Findings(observed=" ".join(said), rules=tuple(rules), tables=(table,))
+
+
+def _measured(
+    trial: Trial, window: Window, quorums: Sequence[Quorum]
+) -> list[dict[str, list[bool]]]:
+    """For each quorum and measure, whether it holds for each request that counts."""
+    reads = within(read_checks(trial.operations, trial.head.modes), *window)
+    lost = lost_writes.lost(trial).union(*lost_updates(trial).by_place.values())
+    acknowledged = [op for op in trial.operations if op.is_write and op.outcome is Outcome.OK]
+    return [
+        {
+            "refused": [not op.is_answered for op in window.of(trial) if op.mode == mode],
+            "stale": [read.is_stale for read in reads if read.mode == mode],
+            "lost": [op.index in lost for op in acknowledged if op.mode == mode],
+        }
+        for mode in (quorum.mode.name for quorum in quorums)
+    ]
