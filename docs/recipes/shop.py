@@ -15,7 +15,7 @@ SESSION_S = 30 * 60
 
 client = SyncClient(os.environ.get("DYNAMO_NODES", "http://127.0.0.1:8098").split(","))
 sessions = client.bucket("sessions", codec=JSON)
-carts = client.bucket("carts", bucket_type="sets")
+carts = client.bucket("carts", bucket_type="shop-sets")
 
 
 def click(action: str, word: str, cookies: dict[str, str], seen: Session) -> tuple[str, str]:

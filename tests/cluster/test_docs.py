@@ -7,9 +7,9 @@
     <!-- shows, parts in any order -->    lines that it prints, among others
     <!-- not run: REASON -->      a block of shell that no test can run
 
-Each page has a fresh cluster of its own, and its blocks are run in their order. They find the
-cluster's data in `dynamo-data`, as after `dynamo up`. A page that types verbs gets `dynamo demo`
-instead, and shows standard error too, as a terminal does.
+The pages of a folder share one cluster of five nodes, as a reader's do, and are run in the order of
+the index. They find the cluster's data in `dynamo-data`, as after `dynamo up`. Pages that type
+verbs share a `dynamo demo` instead, and show standard error too, as a terminal does.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ README = ROOT / "README.md"
 DESIGN = [ROOT / "ARCHITECTURE.md", *sorted((ROOT / "docs/design").glob("*.md"))]
 PAGES = [README, *sorted(set((ROOT / "docs").rglob("*.md")) - set(DESIGN))]
 
-_TIERS = {"README.md": pytest.mark.quick, "shell.md": pytest.mark.thorough}
+INDEX = ROOT / "docs/README.md"
 
 pytestmark = pytest.mark.cluster
 
@@ -123,25 +123,44 @@ async def _run(trial: Trial, directory: Path, base_port: int) -> str:
     return printed.decode()
 
 
+def _indexed() -> list[Path]:
+    """The pages in the order in which the index first links to them."""
+    targets = re.findall(r"\]\((\w[\w/-]*\.md)", INDEX.read_text())
+    return [INDEX.parent / target for target in dict.fromkeys(targets)]
+
+
+def _readings() -> dict[str, list[Trial]]:
+    """The blocks that run on one cluster, by the folder of their pages."""
+    readings = {README.name: _trials(README)}
+    for page in _indexed():
+        if trials := _trials(page):
+            name = page.parent.name + ("-demo" if _types_verbs(trials) else "")
+            readings.setdefault(name, []).extend(trials)
+    return readings
+
+
+def _types_verbs(trials: list[Trial]) -> bool:
+    return any("dynamo demo " in trial.commands for trial in trials)
+
+
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    "page",
+    "trials",
     [
-        pytest.param(page, id=page.name, marks=_TIERS.get(page.name, ()))
-        for page in PAGES
-        if _trials(page)
+        pytest.param(trials, id=name, marks=pytest.mark.quick if name == README.name else ())
+        for name, trials in _readings().items()
     ],
 )
-async def test_commands_print_what_the_page_shows(page: Path, tmp_path: Path) -> None:
+async def test_commands_print_what_the_pages_show(trials: list[Trial], tmp_path: Path) -> None:
     base_port = free_base_port(8) + 1  # the demo's page is below the nodes, the recipes are above
     (tmp_path / "docs").symlink_to(ROOT / "docs")
-    trials = _trials(page)
     async with AsyncExitStack() as stack:
-        if any("dynamo demo " in trial.commands for trial in trials):
+        if _types_verbs(trials):
             starting = dynamo("demo", "--base-port", base_port, through=("env", "-C", tmp_path))
             await (await stack.enter_async_context(starting)).says("Ctrl-C", within_s=240)
             trials = [trial._replace(commands=f"exec 2>&1\n{trial.commands}") for trial in trials]
         else:
-            cluster = LocalCluster(tmp_path / "dynamo-data", nodes=3, base_port=base_port)
+            cluster = LocalCluster(tmp_path / "dynamo-data", nodes=5, base_port=base_port)
             await stack.enter_async_context(cluster)
         for trial in trials:
             printed = await _run(trial, tmp_path, base_port)
@@ -162,6 +181,10 @@ def test_every_block_of_shell_is_tried_or_says_why_not(page: Path) -> None:
     marks = re.findall(r"^(.*)\n```(?:sh|console)$", page.read_text(), re.M)
     known = ("<!-- try", "<!-- not run: ", "<!-- test command")
     assert [mark for mark in marks if not mark.startswith(known)] == []
+
+
+def test_the_index_has_every_page() -> None:
+    assert set(PAGES) - {README, INDEX} - set(_indexed()) == set()
 
 
 def test_the_readme_and_several_pages_have_blocks_to_try() -> None:

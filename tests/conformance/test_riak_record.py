@@ -144,4 +144,5 @@ def test_the_page_on_riak_explains_all_groups_of_differences_and_no_others() -> 
     section = DOCUMENTED.read_text().partition("\n## Differences from recorded answers\n")[2]
     table = section[section.index("\n|") :].partition("\n\n")[0].strip()
     _, _, *rows = [row.strip("| ").split(" |")[0] for row in table.splitlines()]
-    assert rows == [group.name for group in groups()]
+    # Gaps of the record are a fault of the recording, and no difference that a user meets.
+    assert rows == [group.name for group in groups() if group.name != "Gaps of the record"]

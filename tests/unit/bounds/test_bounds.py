@@ -1,4 +1,4 @@
-"""No request of up to 1 MB takes more memory, or a longer turn, than `docs/http/api.md` says.
+"""No request of up to 1 MB takes more memory or time than `docs/reference/limits.md` says.
 
 The requests follow from the tables of commands and routes. Measuring makes a node ten times as
 slow, so all rows are tried at a smaller scale: requests, stored values, limits and bounds shrink by
