@@ -1,6 +1,7 @@
 """Random commands and scripts get the same replies from a node as from a real `redis-server`.
 
-The scripts avoid what `docs/redis/locks-and-scripts.md` lists as different. So none fails after a write.
+The scripts avoid what `docs/redis/compatibility.md` lists as different, so none fails after
+a write.
 """
 
 import asyncio
