@@ -19,6 +19,9 @@ class InForce:
     def __init__(self) -> None:
         self._faults: dict[object, tuple[FaultSpec, frozenset[Target]]] = {}
 
+    def __contains__(self, key: object) -> bool:
+        return key in self._faults
+
     def begin(self, key: object, fault: FaultSpec, nodes: Collection[str]) -> None:
         """Add a fault, which `undo(key)` ends. Without a key, it replaces those of its kind.
 

@@ -46,12 +46,12 @@ class Application:
     """The hosts of an application. They share one loopback interface for its own servers.
 
     Attributes:
-        watch: is called with each address of a node that is dialled, before the attempt. It
-            returns a tap for the connection, which is closed if the attempt fails.
+        watch: is called before a node is dialled, with its address and the node beside the caller,
+            if any. It returns a tap for the connection, which is closed if the attempt fails.
     """
 
     def __init__(self, world: World) -> None:
-        self.watch: Callable[[Address], Tap] | None = None
+        self.watch: Callable[[Address, str], Tap] | None = None
         self._world = world
         self._addresses: WeakKeyDictionary[socket.socket, Address] = WeakKeyDictionary()
         self._servers: dict[int, Host] = {}
@@ -100,7 +100,8 @@ class Application:
             address = Address(self._servers[port].name, port)
         elif host is not None and host in self._world.machines and not ssl:
             address = Address(host, port)
-            tap = self.watch(address) if self.watch else None
+            beside = "".join(self._host().follows[1:])
+            tap = self.watch(address, beside) if self.watch else None
         else:
             raise self._world.loop.seal.refuse(f"a {'TLS ' * bool(ssl)}connection to {host}:{port}")
         try:

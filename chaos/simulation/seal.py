@@ -17,6 +17,7 @@ import subprocess
 import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from types import FrameType
@@ -44,7 +45,18 @@ _CLOCK_NAMES = (
 
 
 class Escaped(Exception):
-    """Code under simulation reached for the real world."""
+    """Code under simulation reached for the real world.
+
+    Attributes:
+        what: it asked for.
+        stack: of that call.
+    """
+
+    def __init__(self, what: str, frame: FrameType) -> None:
+        where = f"{frame.f_code.co_filename}:{frame.f_lineno}, in {frame.f_code.co_name}"
+        super().__init__(f"{what} was called inside a simulation by {where}")
+        self.what = what
+        self.stack = traceback.extract_stack(frame)
 
 
 class Seal:
@@ -56,9 +68,7 @@ class Seal:
 
     def refuse(self, what: str) -> Escaped:
         """Remember and return the error to raise."""
-        frame = _asker()
-        where = f"{frame.f_code.co_filename}:{frame.f_lineno}, in {frame.f_code.co_name}"
-        escape = Escaped(f"{what} was called inside a simulation by {where}")
+        escape = Escaped(what, _asker())
         self.escapes.append(escape)
         return escape
 

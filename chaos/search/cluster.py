@@ -1,0 +1,248 @@
+"""What `dynamo_simulation` gives a test: the verbs of real nodes, and `under_faults`."""
+
+import asyncio
+import inspect
+import math
+from collections.abc import Awaitable, Coroutine, Generator, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, NoReturn
+
+from chaos.breakable.in_force import STOPS, Target
+from chaos.errors import SettingError
+from chaos.model import links
+from chaos.model.verbs import DELAY_MS_DEFAULT, VERBS, FaultSpec, parse_groups
+from chaos.search.cases import Span, TimedFault
+from chaos.search.control import WorldControl
+from chaos.simulation import front_ends
+from chaos.simulation.application import Application
+from chaos.simulation.requests import RequestLog, SeenRequest
+from chaos.simulation.world import World
+from dynamo.client.client import Client
+from dynamo.credentials import NO_LOGIN
+
+
+class SimulatedFault:
+    """A fault in force. `await` waits until the nodes have noticed; `async with` also ends it."""
+
+    def __init__(self, control: WorldControl, spec: FaultSpec) -> None:
+        self._control = control
+        self._span = control.begin(spec)
+        self._noticed = asyncio.create_task(control.noticed())
+
+    def __await__(self) -> Generator[Any, None, None]:
+        return asyncio.shield(self._noticed).__await__()
+
+    async def __aenter__(self) -> None:
+        await self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._control.faults.undo(id(self._span))
+        await self._control.repaired()
+
+    def __enter__(self) -> NoReturn:
+        raise SettingError(f"write `async with dynamo_simulation.{self._span.spec.call}:`")
+
+    def __exit__(self, *_: object) -> None:
+        """Python asks for it before it calls `__enter__`."""
+
+
+class Injector:
+    """Begins and ends the drawn faults of a run, as the work sends its requests.
+
+    Attributes:
+        work, works_s: see `Run`.
+    """
+
+    def __init__(
+        self, control: WorldControl, log: RequestLog, faults: Sequence[TimedFault]
+    ) -> None:
+        self.work: list[SeenRequest] = []
+        self.works_s: list[tuple[float, float]] = []
+        self._control, self._log = control, log
+        self._to_come = list(faults)
+        self._timers: list[asyncio.TimerHandle] = []
+        self._changes: set[asyncio.Task[None]] = set()
+        self._is_running = False
+
+    async def run(self, work: Sequence[Awaitable[Any]]) -> list[Any]:
+        """Await the work under the faults, and then the recovery."""
+        __tracebackhide__ = True
+        if self._is_running:
+            raise SettingError("under_faults runs already; give all the work to one call of it")
+        self._is_running = True
+        try:
+            if early := self._begin_due():
+                await self._control.noticed()
+            results = await self._watched(work, early)
+            await self._control.recovered()
+            return results
+        finally:
+            self._is_running = False
+
+    async def _watched(
+        self, work: Sequence[Awaitable[Any]], early: Sequence[tuple[TimedFault, Span]]
+    ) -> list[Any]:
+        __tracebackhide__ = True
+        began_s = self._log.now_s()
+        self.works_s.append((began_s, math.inf))
+        self._end_later(early)
+        self._log.on_sent = self._on_sent
+        # A single piece runs in the test's task, so that its traceback shows where it hangs.
+        tasks = [asyncio.ensure_future(one) for one in work] if len(work) > 1 else []
+        try:
+            return await asyncio.gather(*tasks) if tasks else [await work[0]]
+        except BaseException:
+            # The test may expect this error, and go on.
+            self._control.faults.end(VERBS)
+            self._follow()
+            raise
+        finally:
+            self._log.on_sent = lambda request: None
+            self.works_s[-1] = (began_s, self._log.now_s())
+            for running in (*tasks, *self._timers):
+                running.cancel()
+
+    def _on_sent(self, request: SeenRequest) -> None:
+        self.work.append(request)
+        if begun := self._begin_due():
+            self._end_later(begun)
+            self._follow()
+
+    def _begin_due(self) -> list[tuple[TimedFault, Span]]:
+        due = [fault for fault in self._to_come if fault.at <= len(self.work)]
+        self._to_come = [fault for fault in self._to_come if fault not in due]
+        return [(fault, self._control.begin(fault.spec)) for fault in due]
+
+    def _end_later(self, begun: Sequence[tuple[TimedFault, Span]]) -> None:
+        call_later = asyncio.get_running_loop().call_later
+        self._timers += [call_later(fault.lasts_s, self._end, span) for fault, span in begun]
+
+    def _end(self, span: Span) -> None:
+        self._control.faults.undo(id(span))
+        self._follow()
+
+    def _follow(self) -> None:
+        task = asyncio.create_task(self._control.follow())
+        self._changes.add(task)
+        task.add_done_callback(self._changes.discard)
+
+
+class SimulatedCluster:
+    """The nodes n1, n2, ... on virtual time. A group of nodes is one text, such as "n1,n2".
+
+    Faults add up. Await a verb, or use it with `async with`, which ends its fault with the block.
+    """
+
+    def __init__(
+        self, world: World, app: Application, control: WorldControl, injector: Injector
+    ) -> None:
+        self.nodes: list[str] = list(world.names)
+        self._app, self._control, self._injector = app, control, injector
+
+    def __repr__(self) -> str:
+        return f"<{len(self.nodes)} simulated nodes>"
+
+    def url(self, node: str) -> str:
+        """The HTTP address of a node."""
+        return front_ends.url(self._one(node))
+
+    def redis_url(self, node: str) -> str:
+        """The address of a node for Redis clients."""
+        return front_ends.redis_url(self._one(node))
+
+    def client(self, *nodes: str) -> Client:
+        """An asyncio client that knows only these nodes; by default all."""
+        return Client([self.url(node) for node in self._named(*nodes)], **NO_LOGIN)
+
+    def sync_client(self, *_nodes: str) -> NoReturn:
+        """Raises `SettingError`: only real nodes can serve one."""
+        raise SettingError("a blocking client cannot run on virtual time; use dynamo_cluster")
+
+    def beside(self, node: str) -> AbstractContextManager[None]:
+        """Connections that are opened in this block reach only the nodes that this node reaches.
+
+        That holds also for the tasks and servers that start in the block.
+        """
+        return self._app.beside(self._one(node))
+
+    async def under_faults(self, *work: Awaitable[Any]) -> Any:  # noqa: ANN401  that of the work
+        """Run coroutines side by side under the faults of this run.
+
+        Returns:
+            The result of the coroutine, or a list for several; once all faults have ended, the
+            hints are delivered and all replicas are equal.
+        """
+        __tracebackhide__ = True
+        try:
+            if not work or not all(map(inspect.isawaitable, work)):
+                raise SettingError("under_faults takes coroutines, as in `under_faults(shop())`")
+            results = await self._injector.run(work)
+        except SettingError:
+            for unused in work:
+                if isinstance(unused, Coroutine):
+                    unused.close()
+            raise
+        return results if len(work) > 1 else results[0]
+
+    def split(self, *sides: str) -> SimulatedFault:
+        """Cut the links between these sides. Nodes that are not named are another side."""
+        return self.fault(FaultSpec.of("split", *sides))
+
+    def cut(self, source: str, target: str, *, one_way: bool = False) -> SimulatedFault:
+        """Drop all bytes between two groups; with `one_way`, only those that `source` sends."""
+        return self.fault(FaultSpec.of("cut", source, target, one_way=one_way))
+
+    def delay(
+        self, source: str, target: str = "", *, delay_ms: int = DELAY_MS_DEFAULT
+    ) -> SimulatedFault:
+        """Delay the bytes in both directions between `source` and `target`, or all other nodes."""
+        groups = [source, target] if target else [source]
+        return self.fault(FaultSpec.of("delay", *groups, delay_ms=delay_ms))
+
+    def kill(self, nodes: str) -> SimulatedFault:
+        """End processes as SIGKILL does. Their data stays."""
+        return self.fault(FaultSpec.of("kill", nodes))
+
+    def pause(self, nodes: str) -> SimulatedFault:
+        """Freeze processes as SIGSTOP does. Their connections stay open."""
+        return self.fault(FaultSpec.of("pause", nodes))
+
+    def lose_replies(self, nodes: str) -> SimulatedFault:
+        """These nodes carry out clients' requests, and the connection closes before the reply."""
+        return self.fault(FaultSpec.of("lose-replies", nodes))
+
+    def clock(self, nodes: str, offset_s: float) -> SimulatedFault:
+        """Set the clocks of these nodes so far ahead."""
+        return self.fault(FaultSpec.of("clock", nodes, offset_s=offset_s))
+
+    def fault(self, words: FaultSpec | str) -> SimulatedFault:
+        """Begin a fault that is given in words, such as "split n1,n2 n3,n4,n5"."""
+        return SimulatedFault(self._control, FaultSpec.parse(str(words)))
+
+    def heal(self, source: str = "", target: str = "") -> Awaitable[None]:
+        """End the faults between two groups, of one, or all. It starts and resumes no node."""
+        targets: set[Target] | None = None
+        if source or target:
+            groups = parse_groups([source, target] if target else [source], self.nodes)
+            targets = {*links.split(groups if target else [*groups, self.nodes])}
+            targets.update(() if target else groups[0])
+        self._control.faults.end(VERBS.keys() - STOPS, targets)
+        return asyncio.create_task(self._control.repaired())
+
+    def start(self, nodes: str = "") -> Awaitable[None]:
+        """Restart or resume these nodes, or all."""
+        self._control.faults.end(STOPS, self._named(nodes) if nodes else None)
+        return asyncio.create_task(self._control.repaired())
+
+    def recover(self) -> Awaitable[None]:
+        """End all faults, start all nodes, and wait until all replicas are equal."""
+        return asyncio.create_task(self._control.recovered())
+
+    def _named(self, *groups: str) -> list[str]:
+        return [node for group in parse_groups(groups, self.nodes) for node in group] or self.nodes
+
+    def _one(self, node: str) -> str:
+        first, *more = self._named(node)
+        if more:
+            raise SettingError(f"name one node here, not {node}")
+        return first

@@ -1,0 +1,142 @@
+"""Breaks and repairs the nodes of a world, as `breakable/control.py` does real ones."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack
+from typing import Final
+
+from chaos.breakable.in_force import CUTS, InForce
+from chaos.breakable.situation import ShownNode, Situation
+from chaos.errors import ClusterError
+from chaos.model import links
+from chaos.model.faults import Cut, Disturbed, FaultPlan
+from chaos.model.links import CutKind
+from chaos.model.verbs import VERBS, FaultSpec
+from chaos.search.cases import Span
+from chaos.simulation.application import CLIENT
+from chaos.simulation.faults import WorldFaults
+from chaos.simulation.world import World, until
+
+_FOLLOWS_S_MAX: Final = 120.0
+_LOOK_S: Final = 0.1
+
+
+class WorldControl:
+    """Change `faults`, and call `follow`.
+
+    Attributes:
+        faults: those that should be in force.
+        spans: of all faults so far.
+        recoveries: see `Run`.
+    """
+
+    def __init__(self, world: World) -> None:
+        self.faults = InForce()
+        self.spans: list[Span] = []
+        self.recoveries: list[tuple[float, int]] = []
+        self._world = world
+        self._breaker = WorldFaults(world)
+        self._held: dict[object, AsyncExitStack] = {}
+        self._lock = asyncio.Lock()
+        self._delivered = 0
+
+    def begin(self, spec: FaultSpec) -> Span:
+        """Add a fault, whose key in `faults` is the `id` of its span. Raises `SettingError`."""
+        span = Span(spec.among(self._world.names), self._world.loop.time())
+        self.faults.begin(id(span), spec, self._world.names)
+        self.spans.append(span)
+        return span
+
+    async def follow(self) -> None:
+        """Bring the links and the nodes in line with the faults."""
+        for span in self.spans:
+            if id(span) not in self.faults:
+                span.until_s = min(span.until_s, self._world.loop.time())
+        async with self._lock:
+            wanted = dict(self._plans())
+            for key, plan in wanted.items():  # first, so that no link opens in between
+                if key not in self._held:
+                    self._held[key] = AsyncExitStack()
+                    await self._held[key].enter_async_context(self._breaker.broken(plan))
+            for key in [key for key in self._held if key not in wanted]:
+                await self._held.pop(key).aclose()
+
+    def _plans(self) -> Iterator[tuple[object, FaultPlan]]:
+        if ways := frozenset(self.faults.on_ways(*CUTS)):
+            yield ways, Cut(ways=ways, kind=CutKind.DROP, said="cuts")
+        for way, spec in sorted(self.faults.on_ways("delay").items()):
+            toxics = {link: [links.latency(stream, spec.delay_ms)] for link, stream in way.streams}
+            yield (way, spec.delay_ms), Disturbed(kind="latency", toxics=toxics, said=str(way))
+        for verb in ("lose-replies", "clock", "pause", "kill"):
+            for node, spec in sorted(self.faults.on_nodes(verb).items()):
+                alone = FaultSpec(verb, ((node,),), offset_s=spec.offset_s)
+                yield alone, alone.plans(self._world.names, [CLIENT])[0]
+
+    async def noticed(self) -> None:
+        """`follow`, and wait until every node's failure detector agrees."""
+        await self.follow()
+        await self._until(self._have_noticed, "the nodes have not noticed the change")
+
+    async def repaired(self) -> None:
+        """As `noticed`, and wait for the hints that can travel."""
+        await self.noticed()
+        await self._until(self._are_hints_delivered, "hints still wait")
+
+    async def recovered(self) -> None:
+        """End all faults, and wait until the hints are delivered and all replicas are equal."""
+        world = self._world
+        self.faults.end(VERBS)
+        await self.repaired()
+        await self._until(lambda: not world.unwell(), "the nodes do not agree on the cluster")
+        deadline_s = world.loop.time() + _FOLLOWS_S_MAX
+        while not await self._are_replicas_equal():
+            if world.loop.time() > deadline_s:
+                raise ClusterError(
+                    f"replicas still differ {_FOLLOWS_S_MAX:g} s after the last fault;"
+                    " does a task of the application go on writing?"
+                )
+            await asyncio.sleep(_LOOK_S)
+        delivered = sum(node.stores.hints.counts.delivered for node in world.running())
+        self.recoveries.append((world.loop.time(), delivered - self._delivered))
+        self._delivered = delivered
+
+    async def _until(self, condition: Callable[[], bool], otherwise: str) -> None:
+        try:
+            await until(condition, within_s=_FOLLOWS_S_MAX, every_s=_LOOK_S)
+        except TimeoutError:
+            raise ClusterError(f"after {_FOLLOWS_S_MAX:g} s, {otherwise}") from None
+
+    def _situation(self) -> Situation:
+        stopped = {*self.faults.on_nodes("kill", "pause")}
+        states = ("serving", "stopped")
+        delays = self.faults.on_ways("delay").items()
+        return Situation(
+            nodes={name: ShownNode("", states[name in stopped]) for name in self._world.names},
+            cuts=[(way.source, way.target) for way in self.faults.on_ways(*CUTS)],
+            delays=[(way.source, way.target, spec.delay_ms) for way, spec in delays],
+        )
+
+    def _have_noticed(self) -> bool:
+        world, situation = self._world, self._situation()
+        serving = situation.serving
+        return all(world.machines[name].serving for name in world.names if name in serving) and all(
+            situation.expects_up(node, other) in (None, world.thinks(node, other) == "up")
+            for node in serving
+            for other in world.names
+            if other != node
+        )
+
+    def _are_hints_delivered(self) -> bool:
+        situation = self._situation()
+        return not any(
+            situation.expects_up(node.view.me, target)
+            for node in self._world.running()
+            for target in node.stores.hints.targets()
+        )
+
+    async def _are_replicas_equal(self) -> bool:
+        report = await self._world.call(
+            self._world.names[0],
+            lambda node: node.divergence.report(keys_max=0, timeout_s=_FOLLOWS_S_MAX),
+        )
+        return report.equal

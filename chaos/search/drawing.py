@@ -1,0 +1,111 @@
+"""Draws the faults of a seed, aimed at the requests of the run without faults. Pure."""
+
+import random
+from collections.abc import Callable, Collection, Sequence
+from typing import Final, NamedTuple
+
+from chaos.model.verbs import FaultSpec, Group
+from chaos.search.cases import DURATIONS_S, Case, TimedFault
+from chaos.simulation.requests import SeenRequest
+
+_BEFORE_WORK_SHARE: Final = 0.2
+_BRIEF_SHARE: Final = 0.25
+"""Of faults that last only for the next few requests. The others outlast timeouts and detection."""
+
+_LONG_S: Final = (2.0, 3.0, 5.0, 8.0, 15.0)
+_OFFSETS_S: Final = (-300, -30, -5, 5, 30, 300)
+
+
+class _Aim(NamedTuple):
+    """A request to aim at, with its node and primaries. `asked` has the nodes of all requests."""
+
+    rng: random.Random
+    nodes: Sequence[str]
+    asked: Sequence[str]
+    node: str
+    primaries: Sequence[str]
+
+    def group(self, names: Collection[str]) -> Group:
+        return tuple(node for node in self.nodes if node in names)
+
+    def but(self, *names: str) -> list[str]:
+        return [node for node in self.nodes if node not in names]
+
+    def victims(self) -> Group:
+        """The node that is asked, or some primaries of the key."""
+        if self.rng.random() < 0.5:
+            return (self.node,)
+        return self.group(self.rng.sample(self.primaries, self.rng.randint(1, len(self.primaries))))
+
+    def split(self, side: Collection[str]) -> FaultSpec:
+        sides = self.group(side), self.group(self.but(*side))
+        return FaultSpec("split", tuple(sorted(sides, key=len)))
+
+
+def _separate_clients(aim: _Aim) -> FaultSpec:
+    """Two nodes that clients use end up on two sides, which are both large enough to write."""
+    other = aim.rng.choice([node for node in aim.asked if node != aim.node] or aim.but(aim.node))
+    rest = aim.but(aim.node, other)
+    count = (len(rest) + aim.rng.randint(0, 1)) // 2
+    return aim.split([aim.node, *aim.rng.sample(rest, count)])
+
+
+def _cut_primaries_off(aim: _Aim) -> FaultSpec:
+    return aim.split([node for node in aim.primaries if node != aim.node] or aim.but(aim.node))
+
+
+def _isolate(aim: _Aim) -> FaultSpec:
+    return aim.split([aim.rng.choice([aim.node, *aim.primaries])])
+
+
+def _cut_one_way(aim: _Aim) -> FaultSpec:
+    groups = [(aim.node,), aim.group({*aim.primaries} - {aim.node} or aim.but(aim.node))]
+    aim.rng.shuffle(groups)
+    return FaultSpec("cut", tuple(groups), one_way=True)
+
+
+def _delay(aim: _Aim) -> FaultSpec:
+    return FaultSpec("delay", (aim.victims()[:1],), delay_ms=aim.rng.choice((50, 200, 1000)))
+
+
+def _clock(aim: _Aim) -> FaultSpec:
+    return FaultSpec("clock", (aim.victims()[:1],), offset_s=aim.rng.choice(_OFFSETS_S))
+
+
+_KINDS: Final[Sequence[tuple[str, int, Callable[[_Aim], FaultSpec]]]] = (
+    ("split", 6, _separate_clients),
+    ("split", 3, _cut_primaries_off),
+    ("split", 1, _isolate),
+    ("lose-replies", 5, lambda aim: FaultSpec("lose-replies", ((aim.node,),))),
+    ("pause", 2, lambda aim: FaultSpec("pause", (aim.victims(),))),
+    ("kill", 2, lambda aim: FaultSpec("kill", (aim.victims(),))),
+    ("cut", 1, _cut_one_way),
+    ("delay", 1, _delay),
+    ("clock", 1, _clock),
+)
+"""The verb, the weight, and how it is aimed."""
+
+
+def draw(
+    seed: int, work: Sequence[SeenRequest], nodes: Sequence[str], verbs: Collection[str]
+) -> Case:
+    """Up to four faults with these verbs. The fewer requests the work has, the fewer faults."""
+    rng = random.Random(f"faults/{seed}")
+    asked = sorted({request.node for request in work})
+    kinds = [kind for kind in _KINDS if kind[0] in verbs]
+    faults = []
+    for _ in range(min(rng.randint(3, 4), rng.randint(1, 2) + len(work) // 5)):
+        [(verb, _, aimed)] = rng.choices(kinds, [weight for _, weight, _ in kinds])
+        is_of_reply = verb == "lose-replies"
+        writes = [at for at, request in enumerate(work) if request.is_write and is_of_reply]
+        at = rng.choice(writes or range(len(work)))
+        spec = aimed(_Aim(rng, nodes, asked, work[at].node, work[at].primaries or nodes))
+        if rng.random() < (1 - _BRIEF_SHARE if is_of_reply else _BRIEF_SHARE):
+            last = work[min(at + rng.randint(0, 2), len(work) - 1)]
+            needed_s = (last.ended_s or last.sent_s) - work[at].sent_s
+            lasts_s = next((one for one in DURATIONS_S if one > needed_s), DURATIONS_S[-1])
+        else:
+            lasts_s = rng.choice(_LONG_S)
+        is_before = not is_of_reply and rng.random() < _BEFORE_WORK_SHARE
+        faults.append(TimedFault(spec, 0 if is_before else at + 1, lasts_s))
+    return Case(seed, tuple(sorted(faults, key=lambda fault: fault.at)))

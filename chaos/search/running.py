@@ -1,0 +1,161 @@
+"""Runs a test once, in a world of its own."""
+
+import asyncio
+import logging
+import sysconfig
+import traceback
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from itertools import takewhile
+from pathlib import Path
+from typing import Final
+
+import chaos
+import dynamo
+from chaos.errors import SettingError
+from chaos.search.cases import Case, Run
+from chaos.search.cluster import Injector, SimulatedCluster
+from chaos.search.control import WorldControl
+from chaos.simulation.application import application
+from chaos.simulation.front_ends import serve_clients
+from chaos.simulation.loop import SimulationStuck, VirtualLoop, simulate
+from chaos.simulation.requests import RequestLog
+from chaos.simulation.seal import Escaped
+from chaos.simulation.world import Options, World
+
+Test = Callable[[SimulatedCluster], Awaitable[object]]
+
+_PARTITIONS: Final = 64
+"""As in `dynamo_cluster`, so that a key has the same primaries there."""
+
+_SETTINGS: Final = replace(Options().settings, handoff_interval_s=0.5, gossip_interval_s=2.0)
+"""Hints travel as promptly as there. Idle gossip only costs CPU: news is sent at once."""
+
+_DIGEST_CHARS: Final = 8
+_SPARE_S: Final = 120.0
+"""For the start of the nodes, and for a test that delays its cancellation."""
+
+_LIBRARIES: Final = (
+    *(str(Path(package.__file__ or "").parent) + "/" for package in (chaos, dynamo)),
+    sysconfig.get_path("stdlib"),
+    "<",
+)
+_ESCAPES: Final = {
+    "threading.Thread.start": "a thread",
+    "socket.getaddrinfo": "a blocking socket",
+    "socket.connect": "a blocking socket",
+    "subprocess.Popen": "another process",
+    "time.sleep": "time.sleep in place of asyncio.sleep",
+}
+
+
+class Hang(Exception):
+    """The test did not end within its virtual time."""
+
+
+def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
+    """Run the test under the faults of a case. What it raises is in the result.
+
+    Raises:
+        SettingError: the test needs something that the simulation does not have.
+    """
+    loops: list[VirtualLoop] = []
+    options = Options(nodes=nodes, seeds=nodes, partitions=_PARTITIONS, settings=_SETTINGS)
+
+    async def main(loop: VirtualLoop) -> Run:
+        loops.append(loop)
+        loop.set_exception_handler(None)  # it logs, as in any other test
+        world = World(loop, case.world, options)
+        serve_clients(world)
+        await world.start_all()
+        return await _run_in(world, test, case, timeout_s)
+
+    try:
+        with _nodes_silent():
+            return simulate(main, limit_s=timeout_s + _SPARE_S)
+    except (Escaped, SimulationStuck) as error:
+        if escapes := loops[0].seal.escapes:
+            raise SettingError(_why_not_simulated(escapes[0])) from None
+        raise SettingError(
+            f"the test neither ends nor lets itself be cancelled in the run '{case}'; does it loop"
+            " without waiting, or catch CancelledError?"
+        ) from error
+
+
+async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run:
+    __tracebackhide__ = True
+    began_s, error = world.loop.time(), None
+    log, control = RequestLog(world), WorldControl(world)
+    injector = Injector(control, log, case.faults)
+    with application(world) as app:
+        app.watch = log.watch
+        limit = asyncio.timeout(timeout_s)
+        try:
+            async with limit:
+                await test(SimulatedCluster(world, app, control, injector))
+        except (KeyboardInterrupt, SystemExit, GeneratorExit):
+            raise
+        except BaseException as raised:  # pytest's own failures are no `Exception`
+            error = raised
+            if limit.expired():
+                error = Hang(f"the test still waits here after {timeout_s:.0f} s of virtual time")
+                error.__traceback__ = (raised.__cause__ or raised).__traceback__
+        return Run(
+            case=case,
+            began_s=began_s,
+            ended_s=world.loop.time(),
+            # Copies, since the end of the world closes their connections.
+            requests=sorted(map(replace, log.requests), key=lambda request: request.sent_s),
+            work=[*map(replace, injector.work)],
+            works_s=injector.works_s,
+            spans=[*map(replace, control.spans)],
+            recoveries=control.recoveries,
+            error=error,
+            place=_place_of(error) if error else (),
+            digest=world.trace.digest()[:_DIGEST_CHARS],
+        )
+
+
+def _place_of(error: BaseException) -> tuple[str, ...]:
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    frames = traceback.StackSummary.extract(
+        traceback.walk_tb(error.__traceback__), lookup_lines=False
+    )
+    return type(error).__name__, *_own_lines(frames)
+
+
+def _own_lines(frames: Iterable[traceback.FrameSummary]) -> list[str]:
+    """Those of the application and its test."""
+    return [
+        f"{Path(frame.filename).name}:{frame.lineno}"
+        for frame in frames
+        if not frame.filename.startswith(_LIBRARIES) and not is_installed(frame.filename)
+    ]
+
+
+def is_installed(file: str) -> bool:
+    """Whether a file is part of an installed package."""
+    return not {"site-packages", "dist-packages"}.isdisjoint(Path(file).parts)
+
+
+def _why_not_simulated(escape: Escaped) -> str:
+    inside = takewhile(lambda frame: frame.name != simulate.__name__, reversed(escape.stack))
+    who = next(iter(_own_lines(inside)), "the test")
+    return (
+        f"{who} needs {_ESCAPES.get(escape.what, escape.what)}, which the simulation does not have;"
+        " use the fixture dynamo_cluster, whose nodes are real processes."
+    )
+
+
+@contextmanager
+def _nodes_silent() -> Iterator[None]:
+    """The nodes' warnings about each fault would bury what the application logs."""
+    log = logging.getLogger("dynamo")
+    level = log.level
+    log.setLevel(logging.CRITICAL)
+    try:
+        yield
+    finally:
+        log.setLevel(level)

@@ -1,0 +1,159 @@
+"""The search: the test without faults, then under those of each seed, until it fails."""
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from chaos.errors import SettingError
+from chaos.model.verbs import VERBS
+from chaos.search.cases import DURATIONS_S, Case, Run
+from chaos.search.drawing import draw
+from chaos.search.shrinking import shrink
+
+_TRIES_PER_SEED: Final = 3
+"""A seed whose faults met no request does not count, and a further one takes its place."""
+
+_FAULTS_COST_S_MAX: Final = 120.0
+"""A run may take so much longer than three times the run without faults."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SearchSettings:
+    """What the marker and the options say.
+
+    Attributes:
+        faults: the verbs that are drawn.
+        timeout_s: the virtual time that a run may take.
+        keeps_going: it runs all seeds, to count those that fail.
+    """
+
+    seeds: int = 20
+    nodes: int = 5
+    faults: Sequence[str] = tuple(VERBS)
+    timeout_s: float = 600.0
+    first_seed: int = 0
+    keeps_going: bool = False
+
+    @property
+    def node_names(self) -> list[str]:
+        """n1, n2, ..."""
+        return [f"n{number + 1}" for number in range(self.nodes)]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """A failure.
+
+    Attributes:
+        run: the simplest that fails.
+        drawn: the case from which it was shrunk.
+        repeats: it ran twice, with the same trace and failure.
+        fails_throughout: it also fails if its faults last for all of the work.
+    """
+
+    run: Run
+    drawn: Case
+    repeats: bool
+    fails_throughout: bool
+
+
+@dataclass(slots=True)
+class Tally:
+    """Counts seeds, and the requests that met their faults."""
+
+    passed: int = 0
+    missed: int = 0
+    requests: int = 0
+    failed: list[int] = field(default_factory=list)
+
+
+class Search:
+    """Searches one test. Its methods raise `SettingError` if the test cannot be searched."""
+
+    def __init__(self, run: Callable[[Case, float], Run], settings: SearchSettings) -> None:
+        """`run` runs a case with a timeout."""
+        self.tally = Tally()
+        self._run_within = run
+        self._settings = settings
+        self._calm: Run | None = None
+
+    def calm(self, seed: int) -> Run:
+        """The run without faults in the world of this seed."""
+        if self._calm is None or self._calm.case.world != Case(seed).world:
+            self._calm = self._run_within(Case(seed), self._settings.timeout_s)
+        return self._calm
+
+    def run(self, case: Case) -> Run:
+        """Run a case, after the run without faults, which also fills caches and imports modules."""
+        calm, timeout_s = self.calm(case.seed), self._settings.timeout_s
+        if case.faults:
+            timeout_s = min(timeout_s, 3 * (calm.ended_s - calm.began_s) + _FAULTS_COST_S_MAX)
+        return self._run_within(case, math.ceil(timeout_s))
+
+    def first_failure(self) -> Run | None:
+        """Run the seeds."""
+        settings, tally, first = self._settings, self.tally, None
+        for tried in range(settings.seeds * _TRIES_PER_SEED):
+            calm = self.calm(seed := settings.first_seed + tried)
+            if calm.error:
+                return first or calm
+            _require_work(calm)
+            run = self.run(draw(seed, calm.work, settings.node_names, settings.faults))
+            if run.error:
+                first = first or run
+                tally.failed.append(seed)
+            elif met := run.met:
+                tally.passed += 1
+                tally.requests += len(met)
+            else:
+                tally.missed += 1
+            is_done = tally.passed + len(tally.failed) == settings.seeds
+            if is_done or (first and not settings.keeps_going):
+                return first
+        if first:
+            return first
+        raise SettingError(
+            f"no request met a fault in {tally.missed} of {tally.missed + tally.passed} runs, so"
+            " they prove nothing; give under_faults more requests, or allow more kinds of faults"
+        )
+
+    def examine(self, failed: Run, *, shrinks: bool = True) -> Finding:
+        """Shrink a failure, and run it once more. That run is the last, so its output remains."""
+        runs = {failed.case: failed}
+
+        def fails_alike(case: Case) -> bool:
+            if (run := self.run(case)).place == failed.place:
+                runs[case] = run
+            return case in runs
+
+        case = shrink(failed.case, fails_alike) if shrinks else failed.case
+        throughout = False
+        if case.faults:
+            calm = self.calm(case.seed)
+            lasts_s = 2 * (calm.ended_s - calm.began_s + DURATIONS_S[-1])
+            faults = tuple(replace(fault, at=0, lasts_s=lasts_s) for fault in case.faults)
+            if fails_alike(whole := replace(case, faults=faults)):
+                ended_s = runs[whole].works_s[-1][1]
+                throughout = all(span.until_s >= ended_s for span in runs[whole].spans)
+        last = self.run(case)
+        repeats = (last.digest, last.place) == (runs[case].digest, failed.place)
+        return Finding(
+            run=last if repeats else runs[case],
+            drawn=failed.case,
+            repeats=repeats,
+            fails_throughout=throughout,
+        )
+
+
+def _require_work(calm: Run) -> None:
+    if not calm.works_s:
+        raise SettingError(
+            "the test never awaits dynamo_simulation.under_faults(...), so no fault can be drawn;"
+            " pass it the work that should meet faults"
+        )
+    if not calm.work:
+        raise SettingError(
+            "the work given to under_faults sent no request to a node, so it cannot meet a fault;"
+            " move the requests into that coroutine"
+        )

@@ -1,0 +1,253 @@
+"""Reads an application's requests and their answers from the bytes of its connections.
+
+So every library is seen alike, with the retries that it hides from its caller.
+"""
+
+import re
+import sys
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+from urllib.parse import unquote, unquote_to_bytes
+
+import httptools
+
+from chaos.simulation.front_ends import REDIS_PORT
+from chaos.simulation.world import World
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.commands.replies import Failure
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Address, Key, encode_key
+from dynamo.core.users.permissions import Permission
+from dynamo.errors import DynamoError
+from dynamo.http.paths import DATA_PATHS
+from dynamo.resp.commands.catalogue import keys_in
+from dynamo.resp.commands.table import find
+from dynamo.resp.parser import CommandLimits, MalformedCommand, Parser
+
+NO_REPLY: Final = "no reply"
+
+_SHOWN_CHARS_MAX: Final = 28
+_REPLICAS: Final = 3
+_KEY_PATH: Final = re.compile(
+    r"(?:/types/([^/]+))?/buckets/([^/]+)/(?:keys|datatypes|counters)/([^/]+)"
+)
+_GREETINGS: Final = frozenset({b"hello", b"auth", b"client", b"select"})
+_UNLIMITED: Final = CommandLimits(sys.maxsize, sys.maxsize, sys.maxsize)
+
+
+@dataclass(slots=True, kw_only=True)
+class SeenRequest:
+    """A request to a node, or a connection that failed before it carried one.
+
+    Attributes:
+        beside: the node on whose side the client is, if any.
+        key: as users write it; empty if it has none or several.
+        primaries: of the key.
+        ended_s: when its answer came or its connection ended; None until then.
+        is_answered: its answer came, and is no error of the cluster.
+    """
+
+    node: str
+    text: str
+    sent_s: float
+    beside: str = ""
+    key: str = ""
+    primaries: tuple[str, ...] = ()
+    is_write: bool = False
+    ended_s: float | None = None
+    answer: str = NO_REPLY
+    is_answered: bool = False
+
+
+class RequestLog:
+    """The requests of an application.
+
+    Attributes:
+        on_sent: is called with each, before the node gets it.
+    """
+
+    def __init__(self, world: World) -> None:
+        self.requests: list[SeenRequest] = []
+        self.on_sent: Callable[[SeenRequest], None] = lambda request: None
+        self.now_s = world.loop.time
+        self._ring = next(world.running()).ring
+
+    def watch(self, address: Address, beside: str) -> "_Tap":
+        """For `Application.watch`."""
+        return (_RedisTap if address.port == REDIS_PORT else _HttpTap)(self, address.host, beside)
+
+    def primaries(self, key: Key) -> tuple[str, ...]:
+        """For a bucket with the usual number of replicas."""
+        try:
+            partition = self._ring.partition_of(encode_key(key))
+        except DynamoError:
+            return ()
+        return tuple(sorted(self._ring.preference_list(partition, _REPLICAS).primaries))
+
+
+class _Tap:
+    def __init__(self, log: RequestLog, node: str, beside: str) -> None:
+        self._log, self._node, self._beside = log, node, beside
+        self._dialled_s = log.now_s()
+        self._waiting: deque[SeenRequest | None] = deque()  # None: a request that is not shown
+        self._has_worked = False
+
+    def sent(self, data: bytes) -> None:
+        raise NotImplementedError
+
+    def received(self, data: bytes) -> None:
+        raise NotImplementedError
+
+    def closed(self) -> None:
+        shown = [request for request in self._waiting if request]
+        if not shown and (self._waiting or not self._has_worked):
+            shown = [self._seen("connect", self._dialled_s)]
+            shown[0].answer = "failed"
+        for request in shown:
+            request.ended_s = self._log.now_s()
+
+    def _seen(self, text: str, at_s: float) -> SeenRequest:
+        request = SeenRequest(node=self._node, text=text, sent_s=at_s, beside=self._beside)
+        self._log.requests.append(request)
+        return request
+
+    def _asked(self, text: str, key: Key | None, name: str, *, is_write: bool) -> None:
+        request = self._seen(text, self._log.now_s())
+        request.is_write = is_write
+        if key is not None:
+            request.key, request.primaries = name, self._log.primaries(key)
+        self._waiting.append(request)
+        self._log.on_sent(request)
+
+    def _answered(self, answer: str, *, is_answered: bool) -> None:
+        self._has_worked = True
+        if self._waiting and (request := self._waiting.popleft()):
+            request.ended_s = self._log.now_s()
+            request.answer, request.is_answered = answer, is_answered
+
+
+class _Message:
+    """Takes the callbacks of httptools."""
+
+    def __init__(self, on_whole: Callable[[bytes, bytes], None]) -> None:
+        self._on_whole = on_whole
+        self._url = self._body = b""
+
+    def on_url(self, url: bytes) -> None:
+        self._url += url
+
+    def on_body(self, body: bytes) -> None:
+        self._body = (self._body + body)[:1000]
+
+    def on_message_complete(self) -> None:
+        self._on_whole(self._url, self._body)
+        self._url = self._body = b""
+
+
+class _HttpTap(_Tap):
+    def __init__(self, log: RequestLog, node: str, beside: str) -> None:
+        super().__init__(log, node, beside)
+        self._requests = httptools.HttpRequestParser(_Message(self._on_request))
+        self._answers = httptools.HttpResponseParser(_Message(self._on_answer))
+        self._is_head = False
+
+    def sent(self, data: bytes) -> None:
+        with suppress(httptools.HttpParserError, httptools.HttpParserUpgrade):
+            self._requests.feed_data(data)
+
+    def received(self, data: bytes) -> None:
+        with suppress(httptools.HttpParserError, httptools.HttpParserUpgrade):
+            self._answers.feed_data(data)
+        if self._is_head and self._waiting and data.endswith(b"\n"):  # no body follows its length
+            self._on_answer(b"", b"")
+            self._answers = httptools.HttpResponseParser(_Message(self._on_answer))
+
+    def _on_request(self, url: bytes, body: bytes) -> None:
+        method = self._requests.get_method().decode()
+        self._is_head = method == "HEAD"
+        path, _, query = url.decode("latin-1").partition("?")
+        if not path.startswith(DATA_PATHS):
+            self._waiting.append(None)
+            return
+        key, name = None, path
+        if found := _KEY_PATH.fullmatch(path):
+            bucket_type, bucket, last = (unquote_to_bytes(part) for part in found.groups(""))
+            key = Key(bucket_type or DEFAULT_BUCKET_TYPE, bucket, last)
+            name = _shown(bucket + b"/" + last) or path
+        options = [one for one in query.split("&") if one and not one.startswith("timeout=")]
+        target = f"{name}?{unquote('&'.join(options))}".removesuffix("?")
+        text = f"{method} {target} {_shown(body)}".rstrip()
+        self._asked(text, key, name, is_write=method not in ("GET", "HEAD"))
+
+    def _on_answer(self, _url: bytes, body: bytes) -> None:
+        if (status := self._answers.get_status_code()) >= 200:
+            said = {300: "siblings", 404: "not found"}.get(status) or _shown(body, status >= 400)
+            self._answered(f"{status} {said}".rstrip(), is_answered=status < 500)
+
+
+class _RedisTap(_Tap):
+    def __init__(self, log: RequestLog, node: str, beside: str) -> None:
+        super().__init__(log, node, beside)
+        self._commands = Parser()
+        self._database = b"0"
+        self._unread = b""
+
+    def sent(self, data: bytes) -> None:
+        self._commands.feed(data)
+        with suppress(MalformedCommand):
+            while words := self._commands.take(_UNLIMITED):
+                self._on_command(words)
+
+    def _on_command(self, words: list[bytes]) -> None:
+        name = words[0].lower()
+        if name in _GREETINGS:
+            self._database = words[-1] if name == b"select" else self._database
+            self._waiting.append(None)
+            return
+        keys, is_write = list[bytes](), False
+        with suppress(Failure, IndexError):
+            row = find(words)
+            keys, is_write = [*keys_in(row, words)], not {*(row.needs or ())} <= {Permission.GET}
+        key = Key(REDIS_TYPE, self._database, keys[0]) if len(keys) == 1 else None
+        text = " ".join(_shown(word) or "..." for word in words[:4]) + " ..." * (len(words) > 4)
+        self._asked(text, key, _shown(keys[0]) if key else "", is_write=is_write)
+
+    def received(self, data: bytes) -> None:
+        self._unread += data
+        with suppress(ValueError):  # the rest of a reply has yet to come
+            while self._unread:
+                said, end = _reply_at(self._unread, 0)
+                kind, self._unread = self._unread[:1], self._unread[end:]
+                # A subscription is confirmed by a push; other pushes answer nothing.
+                if kind != b">" or b"subscribe" in said:
+                    self._answered(_shown(said, kind == b"-"), is_answered=kind != b"-")
+
+
+def _reply_at(data: bytes, at: int) -> tuple[bytes, int]:
+    """A reply of RESP2 or RESP3 as text, and its end. Raises `ValueError` if it is incomplete."""
+    end = data.index(b"\r\n", at)
+    kind, line, at = data[at : at + 1], data[at + 1 : end], end + 2
+    if kind == b"_" or (kind in b"$*" and line == b"-1"):
+        return b"nil", at
+    if kind in b"$=":
+        return data[at : at + int(line)], data.index(b"\r\n", at + int(line)) + 2
+    if kind not in b"*~>%":
+        return line, at
+    items = []
+    for _ in range(int(line) * (2 if kind == b"%" else 1)):
+        item, at = _reply_at(data, at)
+        items.append(item)
+    return b"[" + b", ".join(items) + b"]", at
+
+
+def _shown(data: bytes, is_error: bool = False) -> str:
+    """Short text for a report; empty for bytes that are no text. A value keeps both its ends."""
+    text = " ".join(data.decode(errors="replace").split())
+    if "\ufffd" in text or not text.isprintable():
+        return ""
+    if is_error:
+        return text if len(text) <= 2 * _SHOWN_CHARS_MAX else f"{text[: 2 * _SHOWN_CHARS_MAX]}..."
+    half = _SHOWN_CHARS_MAX // 2
+    return text if len(text) <= _SHOWN_CHARS_MAX else f"{text[: half - 2]}...{text[1 - half :]}"
