@@ -23,6 +23,9 @@ Usage: {name} COMMAND [ARGS]...
   Then begin with:
     {name} doctor
     {name} run half-split
+
+  This works without them, and prints the CAP map as a table:
+    {name} matrix --simulated --fault split
 """
 
 
@@ -32,7 +35,7 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
         from chaos.commands import without_extra
 
         without_extra(arguments, prog_name=prog_name)
-    if names := missing():
+    if (names := missing()) and "--simulated" not in arguments:
         lack = f"needs packages that are not installed ({', '.join(names)})"
         remedy = command_for_extra("chaos")
         if arguments and {"-h", "--help"}.isdisjoint(arguments):

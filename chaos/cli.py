@@ -27,8 +27,6 @@ from chaos.model.findings import Verdict
 from chaos.model.links import CutKind, Link
 from chaos.report.build import write
 from chaos.report.checked import show_checked
-from chaos.report.rebalancing import rebalancing
-from chaos.report.svg import png_of
 from chaos.run import batch, files
 from chaos.run.doctor import examine
 from chaos.trial.cluster import Wiring
@@ -111,6 +109,11 @@ _node_command = click.option(
 _secure = click.option(
     "--secure", is_flag=True, help="With TLS between nodes and to clients, and with logins."
 )
+_simulated = click.option(
+    "--simulated",
+    is_flag=True,
+    help="Run the nodes on virtual time, without Toxiproxy. A seed always gives the same result.",
+)
 _bypass = click.option(
     "--bypass",
     "bypassed",
@@ -150,15 +153,17 @@ def list_() -> None:
 @main.command()
 @click.argument("name")
 @_seed
+@_simulated
 @_cluster_options
-def run(name: str, **options: Unpack[_Options]) -> None:
+def run(name: str, simulated: bool, **options: Unpack[_Options]) -> None:
     """Run the experiment, or set of experiments, called NAME.
 
     NAME may be an experiment's number too, such as E1, or a file that `new` has written.
     """
     options["cuts"] = options["cuts"] or (SETS[name].cuts if name in SETS else ALL_CUTS)
     experiments = files.named_or_read(name)
-    _perform(experiments[0].name if files.is_path(name) else name, experiments, options)
+    title = experiments[0].name if files.is_path(name) else name
+    _perform(title, experiments, options, simulated=simulated)
 
 
 @main.command()
@@ -170,10 +175,17 @@ def run(name: str, **options: Unpack[_Options]) -> None:
     multiple=True,
     help="Measure under this fault; under all if not given. May be repeated.",
 )
+@click.option(
+    "--light", is_flag=True, help="For a busy machine: half the load, and no trial without a fault."
+)
+@_simulated
 @_cluster_options
-def matrix(faults: tuple[str, ...], **options: Unpack[_Options]) -> None:
+def matrix(
+    faults: tuple[str, ...], light: bool, simulated: bool, **options: Unpack[_Options]
+) -> None:
     """Measure every mode under every fault, and draw the CAP map."""
-    _perform("matrix", [Matrix(faults or FAULTS)], options)
+    chosen = Matrix(faults or FAULTS, light=light, calm=not (light or simulated))
+    _perform("matrix", [chosen], options, simulated=simulated)
 
 
 @main.command()
@@ -246,6 +258,9 @@ def ring(out: Path) -> None:
 
     It starts no cluster, and writes the picture ring.png.
     """
+    from chaos.report.rebalancing import rebalancing  # --simulated works without matplotlib
+    from chaos.report.svg import png_of
+
     chart, tables = rebalancing()
     write(path := out / f"{chart.name}.png", png_of(chart))
     for found in tables:
@@ -268,7 +283,9 @@ def doctor() -> None:
         raise SystemExit(2)
 
 
-def _perform(title: str, experiments: Sequence[Experiment], options: _Options) -> None:
+def _perform(
+    title: str, experiments: Sequence[Experiment], options: _Options, *, simulated: bool = False
+) -> None:
     seed, cuts, secure = options["seed"], options["cuts"], options["secure"]
     node_command, bypassed = options["node_command"], options["bypassed"]
     stamp = time.strftime("%Y%m%d-%H%M%S")
@@ -277,7 +294,7 @@ def _perform(title: str, experiments: Sequence[Experiment], options: _Options) -
         experiments=experiments,
         seed=random.randrange(_SEED_MAX) if seed is None else seed,
         cuts=tuple(dict.fromkeys(cuts)) or ALL_CUTS,
-        options=_options(cuts, node_command, bypassed, secure),
+        options=f"{'--simulated ' * simulated}{_options(cuts, node_command, bypassed, secure)}",
         directory=options["out"] / f"{stamp}-{title}",
         wiring=Wiring(
             node_command=_program(node_command),
@@ -285,6 +302,8 @@ def _perform(title: str, experiments: Sequence[Experiment], options: _Options) -
             secure=secure,
         ),
     )
+    if simulated:
+        raise SystemExit(STATUS[batch.simulate(order, Console())])
     raise SystemExit(STATUS[asyncio.run(_until_told(batch.perform(order, Console())))])
 
 

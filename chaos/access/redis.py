@@ -8,14 +8,17 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from ssl import SSLContext
-from typing import Any, Final, cast
+from typing import Final, cast
 
-from redis.asyncio.connection import Connection, ConnectionPool
-from redis.exceptions import RedisError, ResponseError
-
+from chaos.host.packages import has_redis
 from dynamo.core.ids import Address
 from dynamo.credentials import NO_LOGIN, CredentialOptions, find_credentials, read_login
+
+if has_redis():  # without it, a simulated run can still have clients of the HTTP API
+    from redis.asyncio.connection import ConnectionPool
+    from redis.exceptions import RedisError, ResponseError
+
+    from chaos.access.redis_pool import pool_to
 
 MASTER_NAME: Final = "chaos"
 
@@ -141,32 +144,8 @@ class RedisClient:
             if connection is not None:
                 await pool.release(connection)
 
-    def _pool(self, node: str, database: int) -> ConnectionPool:
+    def _pool(self, node: str, database: int) -> "ConnectionPool":
         if (node, database) not in self._pools:
-            host, port = self._servers.addresses[node]
-            self._pools[node, database] = ConnectionPool(
-                host=host,
-                port=port,
-                db=database,
-                protocol=2,
-                decode_responses=True,
-                driver_info=None,
-                socket_timeout=None,
-                max_connections=1000,
-                connection_class=_Connection,
-                tls=self._tls,
-                username=self._login[0],
-                password=self._login[1],
-            )
+            address = self._servers.addresses[node]
+            self._pools[node, database] = pool_to(address, database, self._tls, self._login)
         return self._pools[node, database]
-
-
-class _Connection(Connection):
-    """Uses a given TLS context. redis-py makes one for each connection, which takes 30 ms."""
-
-    def __init__(self, *, tls: SSLContext | None, **options: Any) -> None:  # noqa: ANN401
-        super().__init__(**options)
-        self._tls = tls
-
-    def _connection_arguments(self) -> Mapping[str, object]:
-        return {"host": self.host, "port": self.port, "ssl": self._tls}

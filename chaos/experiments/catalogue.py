@@ -28,7 +28,6 @@ from chaos.experiments.members import GrowthInSplit, ReplacedNode, StalledMove
 from chaos.experiments.no_global_majority import NoGlobalMajority
 from chaos.experiments.one_way import OneWay
 from chaos.experiments.partial import Partial
-from chaos.experiments.pbs import Pbs
 from chaos.experiments.quorum_is_not_atomic import QuorumIsNotAtomic
 from chaos.experiments.read_repair import ReadRepair
 from chaos.experiments.redis_split import RedisSplit
@@ -43,7 +42,18 @@ from chaos.experiments.storage import BadDisks, LostMemory, PowerCut, TimedKills
 from chaos.experiments.token_bucket import TokenBucketCalls
 from chaos.experiments.torn_streams import TornStreams
 from chaos.experiments.wrong_clock import WrongClock
+from chaos.host.packages import missing
 from chaos.model.links import CutKind
+
+
+def _with_numpy() -> tuple[Experiment, ...]:
+    """The others can be simulated without the extra `chaos`."""
+    if "numpy" in missing():
+        return ()
+    from chaos.experiments.pbs import Pbs
+
+    return (Pbs(),)
+
 
 EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     Baseline(),
@@ -63,7 +73,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     KillStorm(),
     PowerCut(),
     RemovedNode(),
-    Pbs(),
+    *_with_numpy(),
     QuorumIsNotAtomic(),
     SlowReplica(),
     Flapping(),

@@ -50,6 +50,7 @@ class Experiment(ABC):
         calm_trials: those that have no fault on purpose.
         safety: its own rules that are checked in each trial, however busy the machine is.
         expect: what else is concluded.
+        keeps_to_plan: its script does only what its plans say, so it can be simulated.
     """
 
     id: ClassVar[str]
@@ -63,6 +64,7 @@ class Experiment(ABC):
     calm_trials: ClassVar[frozenset[str]] = frozenset()
     safety: ClassVar[Sequence[Callable[[Trial], RuleOutcome]]] = ()
     expect: ClassVar[Sequence[Expectation]] = ()
+    keeps_to_plan: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
         if not hasattr(cls, "title"):

@@ -51,6 +51,7 @@ class FromFile(Experiment):
         "Buckets with siblings lose no acknowledged write, no deleted value comes back, and"
         " replicas converge."
     )
+    keeps_to_plan = True
     file: ClassVar[ExperimentFile]
     path: ClassVar[str]
     text: ClassVar[str]

@@ -5,44 +5,47 @@ client that overwrites a register means to. The linearizable Redis database has 
 in their place.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from chaos.checkers.coverage import HINT, SIBLINGS, UNMET
-from chaos.checkers.staleness import read_checks, staleness, within
+from chaos.checkers.staleness import read_checks
+from chaos.checkers.uncertainty import Share, share_of
 from chaos.experiments import additions
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.half_split import HALVES, SIDES
-from chaos.experiments.measuring import TAIL_S, as_the_ring_says, percent_ok
+from chaos.experiments.measuring import TAIL_S, as_the_ring_says
+from chaos.host.packages import has_redis
 from chaos.model.commands import Verb
 from chaos.model.faults import Cut, Killed, Paused, known
-from chaos.model.findings import CapDot, Findings, RuleOutcome
+from chaos.model.findings import CapDot, Findings, Interval, RuleOutcome
 from chaos.model.links import CutKind, Way, isolate, majorities_ring, preferred
 from chaos.model.modes import Conflicts, Mode
 from chaos.model.recording import Recording, Trial
 from chaos.model.windows import noticed, quiet
-from chaos.report.charts.cap_map import QUIET as NO_FAULT
-from chaos.report.charts.cap_map import in_words
-from chaos.report.words import percent
-from chaos.trial.plan import NODES, TrialPlan, in_each
+from chaos.report.cap_table import QUIET as NO_FAULT
+from chaos.report.cap_table import in_words
+from chaos.trial.plan import NODES, ClientPlan, Flow, TrialPlan, in_each
 from chaos.workloads.commands import NumberCommands
 from chaos.workloads.redis_clients import LINEARIZABLE
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
-from chaos.workloads.workload import PRELOAD
+from chaos.workloads.workload import PRELOAD, Workload
 
 MODES: Final = tuple(
-    Mode(r=r, w=w, sloppy=sloppy, conflicts=conflicts)
-    for r, w, sloppy in (
-        (1, 1, True),
-        (2, 2, True),
-        (1, 1, False),
-        (2, 2, False),
-        (1, 3, False),
-        (3, 1, False),
-        (3, 3, False),
+    Mode(r=r, w=w, sloppy=sloppy, conflicts=conflicts, pr=primaries, pw=primaries)
+    for r, w, sloppy, primaries in (
+        (1, 1, True, 0),
+        (2, 2, True, 0),
+        (2, 2, True, 2),
+        (1, 1, False, 0),
+        (2, 2, False, 0),
+        (1, 3, False, 0),
+        (3, 1, False, 0),
+        (3, 3, False, 0),
     )
     for conflicts in (Conflicts.SIBLINGS, Conflicts.LWW)
 )
@@ -79,12 +82,43 @@ HARDSHIPS: Final[Mapping[str, Hardship]] = {
 
 FAULTS: Final = tuple(name for name in HARDSHIPS if name != CALM)
 
-LOAD: Final = (
-    *in_each(MODES, Registers, 8, keys=60, name=REGISTERS),
-    *in_each(MODES, SetAdd, 3, keys=6, name=SETS),
-    *in_each([LINEARIZABLE], NumberCommands, 16, keys=60, name=STRINGS, database=0, verbs=_PLAIN),
-    *in_each([LINEARIZABLE], NumberCommands, 3, keys=6, name=COUNTERS, database=1, verbs=_ADDING),
-)
+
+class _Size(NamedTuple):
+    """How many registers and sets a mode has. Each is as busy in any size, so sizes compare."""
+
+    registers: int
+    sets: int
+
+
+_FULL, _LIGHT = _Size(registers=32, sets=16), _Size(registers=16, sets=8)
+
+_KEY_RATE_HZ: Final = 0.25
+_CALM_S: Final = 1.5
+_FAULT_S: Final = 15.0
+
+_PATIENT: Final = {"heartbeat_interval_s": 0.4, "gossip_interval_s": 0.4}
+"""Nodes that wait for the processor do not suspect each other so soon, and need less of it."""
+
+
+def _load(size: _Size, seed: int) -> tuple[Flow, ...]:
+    """Every mode gets the same requests, at the same instants, for keys in the same partitions."""
+
+    def flows(
+        modes: Sequence[Mode], workload: type[Workload], keys: int, draws: str, **options: object
+    ) -> tuple[Flow, ...]:
+        rate_hz, alike = _KEY_RATE_HZ * keys, f"{seed} {draws}"
+        return in_each(modes, workload, rate_hz, at_random=True, seed=alike, keys=keys, **options)
+
+    ordered = partial(flows, [LINEARIZABLE] if has_redis() else [], NumberCommands)
+    return (
+        *flows(MODES, Registers, size.registers, REGISTERS, name=REGISTERS),
+        *flows(MODES, SetAdd, size.sets, SETS, name=SETS),
+        *ordered(size.registers, REGISTERS, name=STRINGS, database=0, verbs=_PLAIN),
+        *ordered(size.sets, SETS, name=COUNTERS, database=1, verbs=_ADDING),
+    )
+
+
+LOAD: Final = _load(_FULL, 0)
 
 
 def costs(trial: Trial, fault: str) -> Iterator[CapDot]:
@@ -94,32 +128,54 @@ def costs(trial: Trial, fault: str) -> Iterator[CapDot]:
     """
     known = noticed(trial) or quiet(trial)
     window = known._replace(until_s=known.until_s - TAIL_S)
-    seen = within(read_checks(trial.operations, trial.head.modes, alike=True), *window)
     registers = [op for op in window.of(only(trial, REGISTERS, STRINGS)) if op.note != PRELOAD]
+    checks = read_checks(trial.operations, trial.head.modes, alike=True)
+    is_stale = {read.operation: read.is_stale for read in checks}
     for mode in trial.head.modes:
-        if asked := [op for op in registers if op.mode == mode.name]:
+        name = mode.name
+        if asked := [op for op in registers if op.mode == name]:
+            added = list(_additions(trial, mode))
+            unavailable, lost = (
+                share_of((op.key, not op.is_answered) for op in asked),
+                share_of(added),
+            )
+            stale = share_of((op.key, is_stale[op.index]) for op in asked if op.index in is_stale)
             yield CapDot(
-                mode=mode.name,
+                mode=name,
                 fault=fault,
-                unavailable=100 - (percent_ok(asked) or 0.0),
-                stale=staleness(read for read in seen if read.mode == mode.name).percent,
-                lost=_lost_percent(trial, mode) or 0.0,
+                unavailable=unavailable.percent,
+                stale=stale.percent,
+                lost=lost.percent,
                 requests=len(asked),
+                keys=len({op.key for op in asked}),
+                additions=len(added),
+                unavailable_interval=unavailable.interval,
+                stale_interval=_interval(stale, is_promised=mode.overlaps),
+                lost_interval=_interval(lost, is_promised=mode.conflicts is not Conflicts.LWW),
             )
 
 
-def _lost_percent(trial: Trial, mode: Mode) -> float | None:
-    if mode.linearizable:  # an increment is kept if its sum is its own, and is reached in the end
-        last = {
-            op.place: sum(map(int, op.shown or ()))
-            for op in trial.last_reads
-            if op.mode == mode.name
-        }
-        sums = [(op.place, int(op.shown[0])) for op in only(trial, COUNTERS).operations if op.shown]
-        kept = sum(number <= last.get(place, 0) for place, number in set(sums))
-        return percent(len(sums) - kept, len(sums))
-    sets = additions.sets_of(only(trial, SETS), mode)
-    return percent(sum(len(one.lost) for one in sets), sum(len(one.acknowledged) for one in sets))
+def _interval(share: Share, *, is_promised: bool) -> Interval | None:
+    """A 0 that the store promises does not rest on the sample."""
+    return None if is_promised and not share.percent else share.interval
+
+
+def _additions(trial: Trial, mode: Mode) -> Iterator[tuple[Hashable, bool]]:
+    """For each acknowledged addition, its set or counter and whether it was lost."""
+    if not mode.linearizable:
+        for number, one in enumerate(additions.sets_of(only(trial, SETS), mode)):
+            yield from ((number, element in one.lost) for element in sorted(one.acknowledged))
+        return
+    # An increment is kept if its sum is its own, and is reached in the end.
+    last = {
+        op.place: sum(map(int, op.shown or ())) for op in trial.last_reads if op.mode == mode.name
+    }
+    seen = set()
+    for op in only(trial, COUNTERS).operations:
+        if op.shown:
+            total = int(op.shown[0])
+            yield op.place, (op.place, total) in seen or total > last.get(op.place, 0)
+            seen.add((op.place, total))
 
 
 def only(trial: Trial, *workloads: str) -> Trial:
@@ -144,9 +200,8 @@ class Matrix(Experiment):
         " and how much."
     )
     faults = (
-        "One trial without a fault, and one for each chosen of these: n1 n2 | n3 n4 n5; n1 | the"
-        f" rest; each node reaches only its two neighbours; {_DOWN} killed; {_DOWN} paused. Clients"
-        " ask the nodes of their side, and never a dead or paused one."
+        "A trial for each chosen of these: n1 n2 | n3 n4 n5; n1 | the rest; each node reaches only"
+        f" its two neighbours; {_DOWN} killed; {_DOWN} paused. Each node that runs has a client."
     )
     must_hold = (
         "Modes that keep siblings lose no acknowledged addition under any fault. Strict reads with"
@@ -160,18 +215,24 @@ class Matrix(Experiment):
     calm_trials = frozenset({CALM})
     safety = (nothing_lost,)
 
-    def __init__(self, faults: Sequence[str] = FAULTS) -> None:
-        """Choose among `FAULTS`; the calm trial always runs."""
+    def __init__(
+        self, faults: Sequence[str] = FAULTS, *, light: bool = False, calm: bool = True
+    ) -> None:
+        """Choose among `FAULTS`. The `light` form has half the keys; `calm` adds `CALM`."""
+        self._has_calm = calm
+        self._is_light = light
         self._faults = tuple(fault for fault in FAULTS if fault in faults)
 
     @property
     def command(self) -> str:
         chosen = "" if self._faults == FAULTS else "".join(f" --fault {f}" for f in self._faults)
-        return f"dynamo chaos matrix{chosen}"
+        return f"dynamo chaos matrix{chosen}{' --light' * self._is_light}"
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         kind = CutKind(preferred(cuts))  # all of them would be three matrices
-        return tuple(_plan(name, HARDSHIPS[name], kind) for name in (CALM, *self._faults))
+        names = (CALM, *self._faults) if self._has_calm else self._faults
+        load = _load(_LIGHT if self._is_light else _FULL, seed)
+        return tuple(_plan(name, HARDSHIPS[name], kind, load) for name in names)
 
     def conclude(self, recording: Recording) -> Findings:
         trials = recording.trials
@@ -180,7 +241,7 @@ class Matrix(Experiment):
         return replace(answered, observed=in_words(dots), cap=dots)
 
 
-def _plan(name: str, hardship: Hardship, kind: CutKind) -> TrialPlan:
+def _plan(name: str, hardship: Hardship, kind: CutKind, load: Sequence[Flow]) -> TrialPlan:
     broken = hardship.fault
     fault = (
         Cut(ways=broken, kind=kind, said=hardship.title)
@@ -191,7 +252,14 @@ def _plan(name: str, hardship: Hardship, kind: CutKind) -> TrialPlan:
         name=name,
         title=hardship.title,
         sides=hardship.sides,
-        load=LOAD,
-        calm_s=1.5 if fault else 11.5,
-        faults=() if fault is None else (known(fault, 10),),
+        clients=[
+            ClientPlan(name=f"at-{node}", side=side, nodes=(node,))
+            for side, nodes in hardship.sides.items()
+            for node in nodes
+        ],
+        node=_PATIENT,
+        load=load,
+        calm_s=_CALM_S if fault else _FAULT_S,
+        faults=() if fault is None else (known(fault, _FAULT_S),),
+        frugal=True,
     )

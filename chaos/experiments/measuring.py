@@ -116,13 +116,13 @@ def availability(
 def _row(
     trial: Trial, mode: Mode, side: str, action: str, reaches: Reaches, tail_s: float
 ) -> Availability | None:
+    group = mode.name, side
+
     def asked(window: Window | None) -> list[Operation]:
         return [
             op
             for op in (window.of(trial) if window else ())
-            if (op.mode, op.side) == (mode.name, side)
-            and op.action in ACTIONS[action]
-            and op.error != OVERFULL
+            if (op.mode, op.side) == group and op.action in ACTIONS[action] and op.error != OVERFULL
         ]
 
     known = noticed(trial)

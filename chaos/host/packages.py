@@ -15,3 +15,8 @@ MODULES: Final = {
 def missing() -> list[str]:
     """Which of them are not installed."""
     return [package for package, module in MODULES.items() if find_spec(module) is None]
+
+
+def has_redis() -> bool:
+    """Whether the lab has its clients of the Redis protocol."""
+    return "redis" not in missing()

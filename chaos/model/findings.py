@@ -176,14 +176,21 @@ class Lanes(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"})
     highlight: tuple[int, ...] = ()
 
 
+Interval = tuple[float, float]
+"""The bounds of a confidence interval, in percent."""
+
+
 class CapDot(msgspec.Struct, frozen=True, kw_only=True):
     """One mode under one fault, on the CAP map.
 
     Attributes:
-        fault: its name; "none" for the quiet cluster, from where the arrow begins.
+        fault: its name; "none" for the quiet cluster.
         unavailable: percent of requests without an answer.
         stale: percent of reads that missed an acknowledged write.
         lost: percent of acknowledged writes that were lost.
+        requests: those of which `unavailable` speaks, for so many `keys`.
+        additions: the acknowledged writes of which `lost` speaks.
+        unavailable_interval: None, here and for the others, where 0 is promised and was measured.
     """
 
     mode: str
@@ -192,6 +199,11 @@ class CapDot(msgspec.Struct, frozen=True, kw_only=True):
     stale: float
     lost: float
     requests: int = 0
+    keys: int = 0
+    additions: int = 0
+    unavailable_interval: Interval | None = None
+    stale_interval: Interval | None = None
+    lost_interval: Interval | None = None
 
 
 class JobCounts(msgspec.Struct, frozen=True, kw_only=True):
@@ -296,3 +308,4 @@ class Judgement(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "ta
     started_at: str
     versions: Mapping[str, str]
     trials: tuple[str, ...]
+    simulated: bool = False

@@ -369,6 +369,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "takes"})
         started_at: date and time of day, ISO 8601.
         versions: of the store, the lab's tools and Python.
         trials: names of its trials, in order.
+        simulated: nodes, network and time were those of the simulation.
     """
 
     experiment: str
@@ -378,6 +379,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "takes"})
     versions: Mapping[str, str]
     trials: tuple[str, ...]
     format: Literal[1] = 1
+    simulated: bool = False
 
 
 class Recording(msgspec.Struct, frozen=True, kw_only=True):

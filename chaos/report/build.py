@@ -14,11 +14,7 @@ from chaos.errors import RecordingError
 from chaos.model.findings import Judgement
 from chaos.model.recording import Recording
 from chaos.report.export import junit_of, summary_of
-from chaos.report.gallery import gallery_of
 from chaos.report.notes import Notes
-from chaos.report.page import page_of
-from chaos.report.style import rules
-from chaos.report.svg import png_of
 
 PAGE: Final = "report.html"
 
@@ -34,19 +30,27 @@ def build(
     Raises:
         RecordingError: the directory cannot be written to.
     """
+    # These need the extra `chaos`, and `export` does not.
+    from chaos.report.gallery import gallery_of
+    from chaos.report.page import page_of
+    from chaos.report.style import rules
+    from chaos.report.svg import png_of
+
     with rules():
         gallery = gallery_of(recording, judgement, notes or {})
         page = page_of(recording, judgement, gallery)
-        pictures = {chart.name: png_of(chart, judgement.verdict) for chart in gallery.charts}
-    files = {
-        PAGE: page.encode(),
-        "summary.json": summary_of(judgement),
-        "junit.xml": junit_of(judgement),
-        **{f"charts/{name}.png": picture for name, picture in pictures.items()},
-    }
-    for name, content in files.items():
-        write(directory / name, content)
+        for chart in gallery.charts:
+            picture = png_of(chart, judgement.verdict, simulated=judgement.simulated)
+            write(directory / "charts" / f"{chart.name}.png", picture)
+    export(judgement, directory)
+    write(directory / PAGE, page.encode())
     return directory / PAGE
+
+
+def export(judgement: Judgement, directory: Path) -> None:
+    """Write the files for programs. Raises `RecordingError` if that fails."""
+    write(directory / "summary.json", summary_of(judgement))
+    write(directory / "junit.xml", junit_of(judgement))
 
 
 def write(path: Path, content: bytes) -> None:

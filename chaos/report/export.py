@@ -32,6 +32,7 @@ def junit_of(judgement: Judgement) -> bytes:
     )
     properties = ElementTree.SubElement(suite, "properties")
     facts = {"seed": str(judgement.seed), "command": judgement.command, **judgement.versions}
+    facts |= {"simulated": "true"} if judgement.simulated else {}
     for name, value in facts.items():
         ElementTree.SubElement(properties, "property", name=clean(name), value=clean(value))
     for case in cases:

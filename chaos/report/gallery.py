@@ -23,6 +23,13 @@ class Gallery:
     by_trial: Mapping[str, tuple[Chart, ...]]
 
     @property
+    def lead(self) -> Chart | None:
+        """The chart that says most: one that compares choices, or else the first of a trial."""
+        comparing = [chart for chart in self.of_run if chart.name != "availability"]
+        of_trials = [chart for charts in self.by_trial.values() for chart in charts]
+        return next(iter([*comparing, *of_trials, *self.of_run]), None)
+
+    @property
     def charts(self) -> tuple[Chart, ...]:
         return (*self.of_run, *(chart for charts in self.by_trial.values() for chart in charts))
 

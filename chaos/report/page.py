@@ -1,6 +1,6 @@
 """The page: one HTML file that opens without a network, and works without a script."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from importlib.resources import files
 
@@ -17,7 +17,7 @@ from chaos.report.grouping import rules_of
 from chaos.report.style import Chart
 from chaos.report.svg import svg_of
 from chaos.report.times import load_of
-from chaos.report.words import SIGNS, apart, banner, clean, number
+from chaos.report.words import SIGNS, SIMULATED, apart, banner, clean, number
 
 _OPEN_TRIALS_MAX = 3
 _PROBLEMS_MAX = 20
@@ -67,7 +67,9 @@ def page_of(recording: Recording, judgement: Judgement, gallery: Gallery) -> str
             figures=[one for one in found.figures if _is_of_run(one, recording)],
             facts=_facts(recording, judgement),
             n=max((m.n for trial in recording.trials for m in trial.head.modes), default=3),
-            pictures=[_picture(chart) for chart in gallery.of_run],
+            simulated=SIMULATED if judgement.simulated else "",
+            lead=gallery.lead and _picture(gallery.lead),
+            pictures=_pictures(gallery.of_run, gallery),
             sections=list(_sections(recording, judgement, gallery)),
         )
     )
@@ -104,6 +106,11 @@ def _picture(chart: Chart) -> _Picture:
     return _Picture(chart=chart, svg=Markup(svg_of(chart)))
 
 
+def _pictures(charts: Iterable[Chart], gallery: Gallery) -> tuple[_Picture, ...]:
+    """Without the one that stands at the top of the page."""
+    return tuple(_picture(chart) for chart in charts if chart is not gallery.lead)
+
+
 def _facts(recording: Recording, judgement: Judgement) -> dict[str, str]:
     operations = sum(len(trial.operations) for trial in recording.trials)
     return {
@@ -130,7 +137,7 @@ def _sections(recording: Recording, judgement: Judgement, gallery: Gallery) -> I
                 for one in judgement.findings.figures
                 if one.trial == trial.name and not _is_of_run(one, recording)
             ),
-            pictures=tuple(_picture(chart) for chart in gallery.by_trial.get(trial.name, ())),
+            pictures=_pictures(gallery.by_trial.get(trial.name, ()), gallery),
             problems=trial.head.problems[:_PROBLEMS_MAX],
         )
 

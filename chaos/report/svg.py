@@ -12,6 +12,7 @@ from matplotlib.transforms import Bbox
 
 from chaos.model.findings import Verdict
 from chaos.report.style import INK, THEMED, WIDTH_IN, Chart, rules
+from chaos.report.words import SIMULATED
 
 _RASTER_DPI = 150
 _PNG_DPI = 130
@@ -45,13 +46,15 @@ def svg_of(chart: Chart) -> str:
     return _UNPRINTABLE.sub("·", _themed(_titled(_sized(named, chart), chart)))
 
 
-def png_of(chart: Chart, verdict: Verdict | None = None) -> bytes:
+def png_of(chart: Chart, verdict: Verdict | None = None, *, simulated: bool = False) -> bytes:
     """The same picture, as a file to put elsewhere; headed by the verdict, if it is of a run."""
     drawn = io.BytesIO()
     with _quietly():
         figure = chart.figure
         width_in, height_in = figure.get_size_inches()
         text, colour = _MARKS[verdict] if verdict else ("", INK)
+        if simulated:
+            text = f"{text.partition(':')[0]} · {SIMULATED}"
         mark = figure.text(
             0.1,
             height_in + 0.08,

@@ -12,6 +12,7 @@ from rich.text import Text
 
 from chaos.model.findings import Availability, Figure, Judgement, Verdict
 from chaos.model.recording import Recording, Trial
+from chaos.report.cap_table import tables_of
 from chaos.report.counterexample import counterexamples
 from chaos.report.grouping import rules_of
 from chaos.report.times import answered_by_bin, bins_of, fault_spans, load_of, modes_of, until_s
@@ -27,7 +28,7 @@ _BINS_MAX = 48
 _TRIALS_MAX = 3
 
 
-def show(console: Console, recording: Recording, judgement: Judgement, page: Path) -> None:
+def show(console: Console, recording: Recording, judgement: Judgement, page: Path | None) -> None:
     """Print the verdict and what it rests on."""
     body = Group(*_body(recording, judgement))
     title = _verdict(judgement)
@@ -37,7 +38,8 @@ def show(console: Console, recording: Recording, judgement: Judgement, page: Pat
     else:
         console.print(title)
         console.print(body)
-    console.print(_line("page   ", str(page)), soft_wrap=True)
+    if page is not None:
+        console.print(_line("page   ", str(page)), soft_wrap=True)
     console.print(_line("again  ", judgement.command), soft_wrap=True)
 
 
@@ -94,6 +96,17 @@ def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType
         yield _sparklines(trial)
     if len(trials) > _TRIALS_MAX:
         yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the page", style="dim")
+    yield from _cap_map(judgement)
+
+
+def _cap_map(judgement: Judgement) -> Iterator[RenderableType]:
+    for found in tables_of(judgement.findings.cap):
+        yield _heading(found.title + " (simulated)" * judgement.simulated)
+        table = Table(*found.columns, box=None, pad_edge=False, header_style="dim")
+        for row in found.rows:
+            table.add_row(*map(Text, row))
+        yield table
+        yield Text(found.said, style="dim")
 
 
 def _heading(text: str) -> RenderableType:

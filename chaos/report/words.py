@@ -10,6 +10,8 @@ from chaos.model.findings import Figure, RuleOutcome, Verdict, deciding
 
 NOTHING = "-"
 
+SIMULATED: Final = "Simulated: the nodes' real code, with simulated time, network and disks"
+
 SIGNS: Final[dict[Verdict, str]] = {Verdict.PASS: "✔", Verdict.FAIL: "✘", Verdict.INVALID: "⚠"}
 
 MEANINGS: Final[dict[Verdict, str]] = {

@@ -12,18 +12,19 @@ from rich.console import Console
 from chaos.errors import RecordingError, SettingError
 from chaos.experiments.catalogue import SETS, named
 from chaos.experiments.experiment import Experiment
+from chaos.host.packages import missing
 from chaos.model.findings import Judgement, Verdict, overall
 from chaos.model.links import all_links
 from chaos.model.recording import Recording, load, read_run
 from chaos.report import terminal
-from chaos.report.build import build
-from chaos.report.overview import build_overview
+from chaos.report.build import build, export
 from chaos.run import files, runner
 from chaos.run.judging import judge, notes, spoiled
 from chaos.run.progress import Bar
 from chaos.run.runner import Order
 from chaos.toxiproxy.getting import toxiproxy
 from chaos.trial.cluster import STORES, Wiring
+from dynamo.process.installation import command_for_extra
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,10 +87,30 @@ async def perform(batch: Batch, console: Console) -> Verdict:
     return _conclude(batch.title, judgements, batch.directory, console)
 
 
+def simulate(batch: Batch, console: Console) -> Verdict:
+    """As `perform`, in the simulation; not inside an event loop."""
+    from chaos.run import simulating  # imports the whole store, which a real run does not need
+
+    orders = batch.orders()
+    for order in orders:
+        simulating.require_possible(order)
+    _make(batch.directory)
+    judgements, bar = [], Bar(console, 0.0)
+    with bar.without_estimate():
+        for order in orders:
+            bar.of(order.experiment)
+            recording = simulating.run(order, bar)
+            bar.say("judging, and drawing the report")
+            judgements.append(_report(order.experiment, recording, order.directory, console))
+    return _conclude(batch.title, judgements, batch.directory, console)
+
+
 def _conclude(
     title: str, judgements: Sequence[Judgement], directory: Path, console: Console
 ) -> Verdict:
     if len(judgements) > 1:
+        from chaos.report.overview import build_overview  # needs the extra `chaos`
+
         terminal.summarise(console, title, judgements, build_overview(title, judgements, directory))
     return overall(judgement.verdict for judgement in judgements)
 
@@ -173,6 +194,14 @@ def _report(
 ) -> Judgement:
     files.keep(experiment, directory)
     judgement = judge(experiment, recording)
+    if missing():
+        export(judgement, directory)
+        terminal.show(console, recording, judgement, None)
+        remedy = (
+            f"{command_for_extra('chaos')} && dynamo chaos report {shlex.quote(str(directory))}"
+        )
+        console.print(f"For the pictures: {remedy}", markup=False, highlight=False, soft_wrap=True)
+        return judgement
     path = build(recording, judgement, directory, notes(recording))
     terminal.show(console, recording, judgement, path)
     return judgement

@@ -62,7 +62,7 @@ def judge(experiment: Experiment, recording: Recording) -> Judgement:
     run = recording.run
     return Judgement(
         experiment=experiment.name,
-        title=f"{experiment.id}: {experiment.title}",
+        title=f"{experiment.id}: {experiment.title}{' (simulated)' * run.simulated}",
         hypothesis=experiment.hypothesis,
         faults=f"{experiment.faults}{_cuts(recording)}",
         must_hold=experiment.must_hold,
@@ -75,6 +75,7 @@ def judge(experiment: Experiment, recording: Recording) -> Judgement:
         command=run.command,
         started_at=run.started_at,
         versions=run.versions,
+        simulated=run.simulated,
         trials=tuple(trial.name for trial in recording.trials),
     )
 

@@ -1,8 +1,8 @@
 """Shows a run's progress: a bar on a terminal, plain lines elsewhere."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 
 from rich.console import Console
 from rich.progress import (
@@ -41,6 +41,13 @@ class Bar:
         self._title = ""
         self._where = ""
         self._task: TaskID | None = None
+
+    @contextmanager
+    def without_estimate(self) -> Iterator[None]:
+        """Show inside the block what is going on, but not how long it will take."""
+        with self._bar:
+            self._task = self._bar.add_task("", total=None, where="", doing="")
+            yield
 
     @asynccontextmanager
     async def shown(self) -> AsyncIterator[None]:

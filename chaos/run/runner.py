@@ -4,9 +4,10 @@ import asyncio
 import platform
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from importlib import metadata
 from itertools import islice
 from pathlib import Path
@@ -47,6 +48,12 @@ _LAST_LOOK_S_MAX: Final = 15.0
 _PROBLEMS_MAX: Final = 20
 
 _T = TypeVar("_T")
+
+Opened = tuple[lab.Lab, tuple[Probe, ...]]
+"""A store that runs, and the tests of the tools that break it."""
+
+Opener = Callable[[TrialPlan, Path, Callable[[], float]], AbstractAsyncContextManager[Opened]]
+"""Starts the store of a plan, with a directory for its files and the trial's clock."""
 
 
 class Progress(Protocol):
@@ -93,32 +100,49 @@ async def run(
     Raises:
         LabError: the lab could not do its work; finished trials are kept.
     """
-    plans = order.plans()
-    head = Run(
-        experiment=order.experiment.name,
-        seed=order.seed,
-        command=order.command,
-        started_at=time.strftime("%Y-%m-%dT%H:%M:%S%z"),
-        versions=_versions() | {"toxiproxy-server": version},
-        trials=tuple(plan.name for plan in plans),
-    )
-    # First, so that a run that is interrupted says what it was; it cannot be judged.
-    save_run(order.directory, head)
-    trials = []
-    for plan in plans:
+    head, trials = begin_run(order, {"toxiproxy-server": version}), []
+    opener = partial(_opened, api, order.wiring)
+    for plan in order.plans():
         progress.begin(plan)
-        trial = await _perform(order, plan, api, progress)
+        trial = await perform_trial(order, plan, opener, progress)
         if reason := spoiled(trial):
             progress.say(f"once more: {reason}")
             shutil.rmtree(order.directory / plan.name)
-            trial = await _perform(order, plan, api, progress)
+            trial = await perform_trial(order, plan, opener, progress)
             trial = replace(trial, head=replace(trial.head, repeated=reason))
         save_trial(order.directory, trial)
         trials.append(trial)
     return Recording(run=head, trials=tuple(trials))
 
 
-async def _perform(order: Order, plan: TrialPlan, api: Api, progress: Progress) -> Trial:
+def begin_run(order: Order, versions: Mapping[str, str], *, simulated: bool = False) -> Run:
+    """Save the head first, so that a run that is interrupted says what it was."""
+    head = Run(
+        experiment=order.experiment.name,
+        seed=order.seed,
+        command=order.command,
+        started_at=time.strftime("%Y-%m-%dT%H:%M:%S%z"),
+        versions={**_versions(), **versions},
+        trials=tuple(plan.name for plan in order.plans()),
+        simulated=simulated,
+    )
+    save_run(order.directory, head)
+    return head
+
+
+@asynccontextmanager
+async def _opened(
+    api: Api, wiring: lab.Wiring, plan: TrialPlan, directory: Path, clock_s: Callable[[], float]
+) -> AsyncIterator[Opened]:
+    async with (
+        _beside(prove(api)) as probing,
+        lab.opened(plan, directory, api=api, clock_s=clock_s, wiring=wiring) as store,
+    ):
+        yield store, await probing
+
+
+async def perform_trial(order: Order, plan: TrialPlan, opener: Opener, progress: Progress) -> Trial:
+    """Perform one trial on the store that `opener` starts, and return what was recorded."""
     loop = asyncio.get_running_loop()
     started_s = loop.time()
 
@@ -129,13 +153,9 @@ async def _perform(order: Order, plan: TrialPlan, api: Api, progress: Progress) 
     directory.parent.mkdir(parents=True, exist_ok=True)
     progress.say("starting the nodes")
     async with AsyncExitStack() as stack:
-        probing = await stack.enter_async_context(_beside(prove(api)))
-        opened = await stack.enter_async_context(
-            lab.opened(plan, directory, api=api, clock_s=clock_s, wiring=order.wiring)
-        )
+        opened, probes = await stack.enter_async_context(opener(plan, directory, clock_s))
         progress.say("cutting all links, to see that nothing leaks")
         heartbeat_s = float(cast("float", {**lab.NODE, **plan.node}["heartbeat_interval_s"]))
-        probes = await probing
         if opened.nodes and not plan.direct:
             probes = (*probes, await self_checks.leak_test(opened, heartbeat_s))
         history = History(clock_s)
@@ -175,7 +195,7 @@ async def _perform(order: Order, plan: TrialPlan, api: Api, progress: Progress) 
         await _last_look(sampler, stage.serving)
         progress.say("reading what every replica holds")
         final = await stage.dump()
-        progress.say("reading every key through every node")
+        progress.say("reading every key")
         last_reads = await stage.last_reads(REQUEST_S)
     return Trial(
         head=TrialHead(

@@ -253,7 +253,7 @@ class Breaker:
     async def wipe(self, node: str, said: str = "lost its disk") -> None:
         """Delete the data of a node that is down."""
         try:
-            edge = await self._timed(asyncio.to_thread(self.lab.nodes[node].wipe))
+            edge = await self._timed(self.lab.wipe(node))
         except StartupError as error:
             raise ClusterError(f"a disk is not empty: {error}") from error
         self._sampler.disk_lost(node)

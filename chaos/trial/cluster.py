@@ -40,12 +40,12 @@ async def opened(
     """
     store = STORES[plan.store](plan, directory, wiring)
     clients = [client.name for client in plan.clients]
-    store.mesh = Mesh(
+    store.mesh = mesh = Mesh(
         api, store.ports, clients, clock_s=clock_s, bypassed=wiring.bypassed, routes=store.routes
     )
     if plan.direct:
-        store.mesh.bypassed = store.mesh.links
-    async with store.mesh, AsyncExitStack() as put_away:
+        mesh.bypassed = mesh.links
+    async with mesh, AsyncExitStack() as put_away:
         try:
             await store.start(put_away)
         except DynamoError as error:

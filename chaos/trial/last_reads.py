@@ -30,8 +30,14 @@ async def read_all(
     history: History,
     timeout_s: float,
     login: CredentialOptions = NO_LOGIN,
+    *,
+    once: bool = False,
 ) -> tuple[Operation, ...]:
-    """Read each object, in its mode, through each node of `urls`. Returns failed attempts too."""
+    """Read each object, in its mode, through each node of `urls`, or `once` through one of them.
+
+    Returns failed attempts too.
+    """
+    reads_max = len(places) if once else READS_MAX
     room = asyncio.Semaphore(_AT_ONCE)
     async with LabClient("reader", "roaming", urls, history, timeout_s, login) as client:
 
@@ -45,7 +51,7 @@ async def read_all(
                     await asyncio.sleep(rest_s)
 
         async with asyncio.TaskGroup() as group:
-            for place, node in islice(_in_turn(places, tuple(urls)), READS_MAX):
+            for place, node in islice(_in_turn(places, tuple(urls)), reads_max):
                 group.create_task(read(place, node))
     return history.operations()
 

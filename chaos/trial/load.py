@@ -42,6 +42,7 @@ class Stream:
         rate_hz: arrivals a second.
         sequential: a step waits for the one before; see above.
         at_random: arrivals know nothing of each other (Poisson), instead of coming evenly.
+        seed: of all its draws; if there is none, the load draws one.
     """
 
     workload: Workload
@@ -49,6 +50,7 @@ class Stream:
     rate_hz: float
     sequential: bool = False
     at_random: bool = False
+    seed: str = ""
 
 
 class Load:
@@ -83,7 +85,7 @@ class Load:
         self.never_sent = 0
         self.overdue = 0
         self.late_s_max = 0.0
-        self._streams = [(stream, Random(rng.getrandbits(_SEED_BITS))) for stream in streams]
+        self._streams = [(one, Random(one.seed) if one.seed else _own(rng)) for one in streams]
         self._history = history
         self._clock_s: Callable[[], float] = history.clock_s
         self._lanes = {stream.client.name: _Lanes(stream.client) for stream in streams}
@@ -232,7 +234,7 @@ class _Lanes:
 
 
 def _own(rng: Random) -> Random:
-    """A generator for one step, so that its draws do not depend on the order of steps."""
+    """A generator for one stream or step, whose draws then do not depend on those of others."""
     return Random(rng.getrandbits(_SEED_BITS))
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from random import Random
 from typing import Final
 
 from chaos.model.faults import Cut, Scheduled
@@ -10,6 +11,8 @@ from chaos.model.recording import StoreKind
 from chaos.workloads.workload import Workload
 
 NODES: Final = ("n1", "n2", "n3", "n4", "n5")
+
+PARTITIONS: Final = 64
 
 CALM_S: Final = 2.0
 AFTER_S: Final = 1.5
@@ -43,6 +46,8 @@ class Flow:
         workload: makes it, from the mode and the options; anew for each trial.
         rate_hz: arrivals a second, of all clients together.
         at_random: arrivals know nothing of each other, instead of coming evenly.
+        seed: flows with the same one get keys in the same partitions, and the same draws at the
+            same instants. Without one, each flow has its own.
     """
 
     workload: Callable[..., Workload]
@@ -50,10 +55,14 @@ class Flow:
     rate_hz: float
     options: Mapping[str, object] = field(default_factory=dict)
     at_random: bool = False
+    seed: str = ""
 
     def make(self) -> Workload:
         """A new instance of the workload."""
-        return self.workload(self.mode, **self.options)
+        workload = self.workload(self.mode, **self.options)
+        if self.seed:
+            workload.place_keys(Random(self.seed), PARTITIONS)
+        return workload
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,6 +115,8 @@ class TrialPlan:
         redis_only: the links of clients lead to the Redis ports. Otherwise they lead to the HTTP
             ports, and Redis clients dial directly.
         power_may_fail: what nodes sync is watched, so that their power can be cut; Linux only.
+        frugal: the lab itself asks little. It compares few keys in each sample, and in the end
+            reads each key through one node.
         parameters: anything else that a script wants to know.
     """
 
@@ -130,6 +141,7 @@ class TrialPlan:
     direct: bool = False
     redis_only: bool = False
     power_may_fail: bool = False
+    frugal: bool = False
     parameters: Mapping[str, object] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -174,10 +186,18 @@ def in_each(
     rate_hz: float,
     *,
     at_random: bool = False,
+    seed: str = "",
     **options: object,
 ) -> tuple[Flow, ...]:
     """One `Flow` of a workload for each mode."""
     return tuple(
-        Flow(workload=workload, mode=mode, rate_hz=rate_hz, options=options, at_random=at_random)
+        Flow(
+            workload=workload,
+            mode=mode,
+            rate_hz=rate_hz,
+            options=options,
+            at_random=at_random,
+            seed=seed,
+        )
         for mode in modes
     )

@@ -26,7 +26,9 @@ async def _nothing(_: FaultPlan) -> None:
 def traffics_of(plan: TrialPlan) -> list[Traffic]:
     """A plan's load, with new workloads."""
     return [
-        Traffic(workload=flow.make(), rate_hz=flow.rate_hz, at_random=flow.at_random)
+        Traffic(
+            workload=flow.make(), rate_hz=flow.rate_hz, at_random=flow.at_random, seed=flow.seed
+        )
         for flow in plan.load
     ]
 

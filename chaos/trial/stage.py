@@ -28,7 +28,7 @@ from chaos.trial.breaking import Breaker
 from chaos.trial.cluster import Lab
 from chaos.trial.load import Load, Stream
 from chaos.trial.plan import TrialPlan
-from chaos.trial.sampling import WATCHED_MAX, Sampler
+from chaos.trial.sampling import WATCHED_FEW, WATCHED_MAX, Sampler
 from chaos.workloads.workload import Workload
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
@@ -51,12 +51,14 @@ class Traffic:
         rate_hz: arrivals a second, of all its clients together.
         clients: by name; all of the trial if not given.
         at_random: arrivals know nothing of each other, instead of coming evenly.
+        seed: see `Flow`.
     """
 
     workload: Workload
     rate_hz: float
     clients: tuple[str, ...] = ()
     at_random: bool = False
+    seed: str = ""
 
 
 class Stage(Breaker):
@@ -109,7 +111,8 @@ class Stage(Breaker):
         await self._locate(list(modes))
         self._modes |= modes
         known = list(self.placements)
-        self._watch(self.rng.sample(known, min(WATCHED_MAX, len(known))))
+        watched = WATCHED_FEW if self.plan.frugal else WATCHED_MAX
+        self._watch(self.rng.sample(known, min(watched, len(known))))
 
     async def set_database(self, database: str, properties: Mapping[str, str | int]) -> None:
         """Give a Redis database these properties, and wait until every member knows them.
@@ -163,6 +166,7 @@ class Stage(Breaker):
                 rate_hz=traffic.rate_hz / len(names),
                 sequential=traffic.workload.is_sequential,
                 at_random=traffic.at_random,
+                seed=traffic.seed and f"{traffic.seed} {name}",
             )
             for traffic in traffics
             if (names := traffic.clients or tuple(self.clients))

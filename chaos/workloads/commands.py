@@ -43,7 +43,9 @@ class NumberCommands(Workload):
         self._numbers = count(STRIDE, STRIDE)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        verb, key, number = rng.choice(self._verbs), rng.choice(self.keys), next(self._numbers)
+        # Drawn as `Registers` draws, so that GET and SET can be the very same requests.
+        key, verb = rng.choice(self.keys), self._verbs[int(rng.random() * len(self._verbs))]
+        number = next(self._numbers)
         words: Mapping[Verb, Sequence[Word]] = {
             Verb.SET: ("SET", key, number),
             Verb.SET_NX: ("SET", key, number, "NX", "GET"),

@@ -7,7 +7,7 @@ a bucket of its own, named after both.
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from itertools import cycle
+from itertools import count, cycle
 from random import Random
 from typing import ClassVar, Final
 
@@ -62,6 +62,18 @@ class Workload(ABC):
         """Where a key is on the ring."""
         names = self.mode.bucket_type, self.bucket, key
         return hash_of(encode_key(Key(*map(str.encode, names))))
+
+    def place_keys(self, rng: Random, partitions: int) -> None:
+        """Draw a partition for each key, and give the key a name that falls into it.
+
+        So workloads in different buckets can have keys with the same primaries.
+        """
+        drawn = rng.sample(range(partitions), len(self.keys))
+        found: dict[int, str] = {}
+        names = (f"k{number}" for number in count())
+        while not found.keys() >= set(drawn):
+            found.setdefault(self.hash_of(name := next(names)) * partitions >> 64, name)
+        self.keys = tuple(found[partition] for partition in drawn)
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:  # noqa: B027 - few need it
         """Write the initial data with these clients. Raises `ClusterError` if that fails."""

@@ -20,7 +20,7 @@ from chaos.model.recording import Operation, in_region, region_of
 from chaos.power_cut.unsynced import roll_back, watched
 from chaos.trial.disks import data_dir
 from chaos.trial.last_reads import read_all
-from chaos.trial.plan import ClientPlan, TrialPlan
+from chaos.trial.plan import PARTITIONS, ClientPlan, TrialPlan
 from chaos.trial.stores.store import Store, Wiring
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import Address, NodeId
@@ -42,7 +42,7 @@ NODE: Final[Mapping[str, object]] = {
 
 CLUSTER: Final[Mapping[str, object]] = {
     "name": MASTER_NAME,
-    "partitions": 64,
+    "partitions": PARTITIONS,
     "stragglers_s_max": 2.0,
 }
 
@@ -94,7 +94,7 @@ class Cluster(Store):
             self._directory / region,
             nodes=len(names) - plan.newcomers,
             base_port=self._base_port + plan.nodes.index(names[0]),
-            shared=_settings(plan),
+            shared=settings_of(plan),
             adjust=adjust,
             command=tuple(command),
             secure=self._wiring.secure,
@@ -121,7 +121,8 @@ class Cluster(Store):
         self, places: Mapping[Place, Mode], nodes: Sequence[str], history: History, timeout_s: float
     ) -> tuple[Operation, ...]:
         urls = {node: self.nodes[node].url for node in nodes}
-        return await read_all(places, urls, history, timeout_s, self.login)
+        once = self._plan.frugal
+        return await read_all(places, urls, history, timeout_s, self.login, once=once)
 
     async def settles(self, within_s: float) -> bool:
         try:
@@ -137,7 +138,8 @@ class Cluster(Store):
         return len(roll_back(data_dir(self.nodes[node]), self._copies))
 
 
-def _settings(plan: TrialPlan) -> Settings:
+def settings_of(plan: TrialPlan) -> Settings:
+    """What all nodes of a trial are told. Raises `SettingError` if the plan's are invalid."""
     # Only where they are used: a type with one replica forbids replacing a dead node.
     few = {m.bucket_type: {"allow_mult": True, "n_val": m.n} for m in plan.modes if m.n != N}
     cluster = {**CLUSTER, "bucket_types": BUCKET_TYPES | few, **plan.cluster}

@@ -1,20 +1,23 @@
 """The lab's view of a store: its links, its start, its processes, and where clients reach it."""
 
+import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Protocol
 
 from chaos.access.clients import History
-from chaos.access.mesh import Mesh, NodePorts, Route
+from chaos.access.mesh import NodePorts, Route
 from chaos.access.observer import Observer, Place
 from chaos.access.redis import Servers
 from chaos.errors import PowerError
-from chaos.model.links import Link
+from chaos.model.links import CutKind, Effect, Link, Way
 from chaos.model.modes import Mode
-from chaos.model.recording import Operation
+from chaos.model.recording import Edge, Operation
 from chaos.trial.plan import ClientPlan, TrialPlan
+from dynamo.core.ids import Address, NodeId
 from dynamo.credentials import NO_LOGIN
 from dynamo.local.node_process import NodeProcess
 from dynamo.local.server_process import ServerProcess
@@ -35,6 +38,23 @@ class Wiring:
     secure: bool = False
 
 
+class Links(Protocol):
+    """What a trial needs of a `Mesh`, which describes each method."""
+
+    links: frozenset[Link]
+
+    @property
+    def node_links(self) -> frozenset[Link]: ...
+    @property
+    def client_links(self) -> frozenset[Link]: ...
+    def dialled(self, link: Link) -> Address: ...
+    def url(self, client: str, node: NodeId, scheme: str = "http") -> str: ...
+    async def cut(self, name: str, ways: Iterable[Way], kind: CutKind) -> Edge: ...
+    async def apply(self, name: str, effect: Effect) -> Edge: ...
+    async def heal(self, name: str) -> Edge: ...
+    async def link_bytes(self) -> dict[str, int]: ...
+
+
 class Store(ABC):
     """The servers of one trial. Every server and every client dials every server at a proxy.
 
@@ -48,7 +68,7 @@ class Store(ABC):
         login: the arguments with which clients log in.
     """
 
-    mesh: Mesh
+    mesh: Links
 
     def __init__(self, plan: TrialPlan, directory: Path, wiring: Wiring) -> None:
         self.ports: list[NodePorts] = []
@@ -90,6 +110,10 @@ class Store(ABC):
     async def settles(self, within_s: float) -> bool:
         """Wait until no data moves between servers. Returns False after `within_s`."""
         return True
+
+    async def wipe(self, node: str) -> None:
+        """Delete the data of a node that is down. Raises `StartupError` if that fails."""
+        await asyncio.to_thread(self.nodes[node].wipe)
 
     def lose_unsynced(self, node: str) -> int:
         """Undo a dead node's unsynced writes. Returns the number of files that changed.

@@ -244,6 +244,9 @@ class Cluster:
     async def has_converged(self, nodes: Sequence[str]) -> bool:
         return await self.observer.all_equal(nodes)
 
+    async def wipe(self, node: str) -> None:
+        self.nodes[node].wipe()
+
     def divided(self, *sides: str) -> None:
         """Have the nodes take those of their side for up, and no others."""
         for side in map(str.split, sides):

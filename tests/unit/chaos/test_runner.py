@@ -245,7 +245,7 @@ async def test_a_run_that_is_interrupted_says_what_it_was_and_cannot_be_judged(
     async def fail(*_: object) -> Trial:
         raise ClusterError("no cluster")
 
-    monkeypatch.setattr(runner, "_perform", fail)
+    monkeypatch.setattr(runner, "perform_trial", fail)
     order = Order(
         experiment=Baseline(),
         seed=7,

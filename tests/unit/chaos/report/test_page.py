@@ -99,6 +99,19 @@ def test_everything_is_written_beside_the_recording(built: Path) -> None:
     assert {"report.html", "summary.json", "junit.xml"} <= {path.name for path in built.iterdir()}
 
 
+def test_the_page_begins_with_its_picture(page: str) -> None:
+    assert page.index('<figure id="cap-map">') < page.index("Hypothesis")
+    assert "simulated" not in page.partition("</style>")[2].lower()
+
+
+def test_a_run_that_compares_nothing_begins_with_its_timeline_and_says_if_it_is_simulated():
+    recording, _ = recording_of(rate=5)
+    judgement = msgspec.structs.replace(nothing_found(recording, Verdict.PASS), simulated=True)
+    page = page_alone(recording, judgement)
+    assert page.index('<figure id="refuse-timeline">') < page.index("Hypothesis")
+    assert page.count('<span class="simulated">') == page.count("<figure") == 1
+
+
 def test_the_page_refers_to_nothing_but_itself(page: str) -> None:
     references = re.findall(r'(?:\bsrc|\bhref|\bcontent)\s*=\s*"([^"]*)"', page)
     outside = [one for one in references if not one.startswith(("#", "data:image/png;base64,"))]

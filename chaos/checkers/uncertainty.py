@@ -1,0 +1,59 @@
+"""How far a measured share may be from the true one, if both keys and requests were drawn.
+
+The requests for one key are alike: in a split, its primaries decide most of their fate. So the keys
+are the sample, and the share is a ratio over clusters. Its variance gives an effective number of
+requests, and that gives Wilson's interval (Korn and Graubard, Survey Methodology 24, 1998).
+"""
+
+from collections import Counter
+from collections.abc import Hashable, Iterable
+from math import sqrt
+from statistics import NormalDist
+from typing import Final, NamedTuple
+
+CONFIDENCE_PERCENT: Final = 95
+
+_Z: Final = NormalDist().inv_cdf(0.5 + CONFIDENCE_PERCENT / 200)
+
+
+class Share(NamedTuple):
+    """A percentage and its confidence interval."""
+
+    percent: float
+    interval: tuple[float, float]
+
+
+def share_of(outcomes: Iterable[tuple[Hashable, bool]]) -> Share:
+    """The share of true outcomes, each given with its key. Without any, nothing is known."""
+    totals, hits = Counter[Hashable](), Counter[Hashable]()
+    for key, is_hit in outcomes:
+        totals[key] += 1
+        hits[key] += is_hit
+    count, keys = totals.total(), len(totals)
+    share = hits.total() / count if count else 0.0
+    if keys < 2:
+        return Share(100 * share, (0.0, 100.0))
+    if share in (0, 1):
+        # No variance was seen, but a kind of key that was not drawn might always differ.
+        effective, half_step = count**2 / sum(total**2 for total in totals.values()), 0.0
+    else:
+        residuals = sum((hits[key] - share * total) ** 2 for key, total in totals.items())
+        variance = residuals / count**2 * keys / (keys - 1)
+        effective = min(count, share * (1 - share) / variance) if variance else count
+        half_step = 0.5 / effective  # the correction for continuity
+    low, _ = _wilson(max(0.0, share - half_step), effective, _student(keys - 1))
+    _, high = _wilson(min(1.0, share + half_step), effective, _student(keys - 1))
+    return Share(100 * share, (100 * low, 100 * high))
+
+
+def _student(degrees: int) -> float:
+    """The quantile of Student's t that corresponds to `_Z` (Abramowitz and Stegun, 26.7.5)."""
+    second = (5 * _Z**5 + 16 * _Z**3 + 3 * _Z) / (96 * degrees**2)
+    return _Z + (_Z**3 + _Z) / (4 * degrees) + second
+
+
+def _wilson(share: float, count: float, quantile: float) -> tuple[float, float]:
+    added = quantile**2 / count
+    middle = (share + added / 2) / (1 + added)
+    half = sqrt(added * share * (1 - share) + added**2 / 4) / (1 + added)
+    return max(0.0, min(share, middle - half)), min(1.0, max(share, middle + half))

@@ -1,0 +1,77 @@
+"""The links of a trial on the simulated network, in the place of Toxiproxy's.
+
+As behind proxies, each client dials the nodes at a port of its own. The mesh makes that connection
+from the client's host, so that faults can tell clients apart, and miss the lab's own requests.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, AsyncExitStack
+from typing import Any, Final
+
+from chaos.model.faults import Cut, Disturbed
+from chaos.model.links import CutKind, Effect, Link, Way, all_links
+from chaos.model.recording import Edge
+from chaos.simulation.ambient import replaced
+from chaos.simulation.connection import End, Host
+from chaos.simulation.faults import WorldFaults
+from chaos.simulation.process import Process
+from chaos.simulation.world import World
+from dynamo.core.ids import Address, NodeId
+
+_FIRST_PORT: Final = 20_000
+
+
+class SimulatedMesh:
+    """Does what a `Mesh` does for a trial; a change takes no time."""
+
+    def __init__(self, world: World, clients: Sequence[str], clock_s: Callable[[], float]) -> None:
+        self.links = all_links(world.names, clients)
+        self.node_links = all_links(world.names)
+        self.client_links = self.links - self.node_links
+        self._world = world
+        self._ports = {name: port for port, name in enumerate(clients, start=_FIRST_PORT)}
+        self._faults = WorldFaults(world)
+        self._in_force: dict[str, AsyncExitStack] = {}
+        self._clock_s = clock_s
+
+    def forwarding(self, to_ports: Mapping[str, int]) -> AbstractContextManager[None]:
+        """Inside the block, the links of clients lead to these ports of the nodes."""
+        network, connect = self._world.network, self._world.network.connect
+        hosts = {port: network.host(name) for name, port in self._ports.items()}
+        for host in hosts.values():
+            network.boot(Process(self._world.loop, host.name))
+
+        async def forward(source: Host, address: Address, *more: Any) -> End:  # noqa: ANN401
+            if address.port in hosts:
+                source, address = hosts[address.port], Address(address.host, to_ports[address.host])
+            return await connect(source, address, *more)
+
+        return replaced(network, "connect", forward)
+
+    def dialled(self, link: Link) -> Address:
+        return Address(link.target, self._ports[link.source])
+
+    def url(self, client: str, node: NodeId, scheme: str = "http") -> str:
+        return f"{scheme}://{self.dialled(Link(client, node))}"
+
+    async def cut(self, name: str, ways: Iterable[Way], kind: CutKind) -> Edge:
+        return await self._begin(name, Cut(ways=frozenset(ways), kind=kind, said=name))
+
+    async def apply(self, name: str, effect: Effect) -> Edge:
+        toxics = {link: [*named.values()] for link, named in effect.toxics.items()}
+        return await self._begin(name, Disturbed(kind=name, toxics=toxics, said=name))
+
+    async def heal(self, name: str) -> Edge:
+        await self._in_force.pop(name).aclose()
+        return self._now()
+
+    async def link_bytes(self) -> dict[str, int]:
+        return {}
+
+    async def _begin(self, name: str, fault: Cut | Disturbed) -> Edge:
+        self._in_force[name] = AsyncExitStack()
+        await self._in_force[name].enter_async_context(self._faults.broken(fault))
+        return self._now()
+
+    def _now(self) -> Edge:
+        return Edge(from_s=self._clock_s(), until_s=self._clock_s())

@@ -1,0 +1,38 @@
+"""The interval of a share holds the truth as often as it says, also if a key decides all."""
+
+from random import Random
+
+import pytest
+
+from chaos.checkers.uncertainty import share_of
+
+ROUNDS = 300
+
+
+@pytest.mark.parametrize("keys", [8, 32])
+@pytest.mark.parametrize(
+    "chances", [[0.4], [0.4, 0.6], [0, 1], [0] * 9 + [0.4], [0] + [1] * 9], ids=str
+)
+def test_the_truth_is_inside_19_times_of_20(chances, keys):
+    rng, inside = Random(1), 0
+    for _ in range(ROUNDS):
+        drawn = rng.choices(chances, k=keys)
+        asked = rng.choices(range(keys), k=4 * keys)
+        low, high = share_of((key, rng.random() < drawn[key]) for key in asked).interval
+        inside += low <= 100 * sum(chances) / len(chances) <= high
+    assert inside / ROUNDS >= 0.94
+
+
+def test_more_requests_for_the_same_keys_do_not_narrow_what_the_keys_decide():
+    few, many = ([(key, key < 5) for key in range(10)] * times for times in (1, 100))
+    assert share_of(many).interval == pytest.approx(share_of(few).interval)
+
+
+def test_more_keys_narrow_it():
+    low, high = share_of((key, key % 2 == 0) for key in range(1000)).interval
+    assert 46 < low < 50 < high < 54
+
+
+@pytest.mark.parametrize("outcomes", [[], [("k", False)] * 100])
+def test_one_key_tells_nothing_of_the_others(outcomes):
+    assert share_of(outcomes) == (0, (0, 100))

@@ -1,0 +1,160 @@
+"""The lab on the simulation: the same plans, rules and reports as with real nodes."""
+
+import json
+import os
+import subprocess
+import sys
+from dataclasses import replace
+
+import pytest
+from click.testing import CliRunner
+
+from chaos.checkers import primaries
+from chaos.cli import main
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.half_split import OF_PRIMARIES, SIDES, halves
+from chaos.experiments.measuring import as_the_ring_says
+from chaos.model.faults import Killed, Scheduled
+from chaos.model.findings import Verdict
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.verbs import FaultSpec
+from chaos.run import simulating
+from chaos.run.judging import judge
+from chaos.run.runner import Order
+from chaos.trial.cluster import Wiring
+from chaos.trial.plan import NODES, TrialPlan, crew, in_each
+from chaos.workloads.registers import Registers
+from tests.planted.bugs import BUGS
+from tests.unit.chaos.test_runner import Silent
+
+STRICT = Mode(r=2, w=2, sloppy=False)
+
+
+def simulated(plan, directory, *expectations):
+    """The trial and the rules that did not hold."""
+
+    class Made(Experiment):
+        id = name = hypothesis = faults = must_hold = "made up"
+        expect = expectations
+
+        def trials(self, cuts, seed):
+            return (replace(plan, frugal=True),)
+
+    order = Order(
+        experiment=Made(), seed=1, cuts=(), command="", directory=directory, wiring=Wiring()
+    )
+    simulating.require_possible(order)
+    recording = simulating.run(order, Silent())
+    rules = judge(order.experiment, recording).findings.rules
+    return recording.trials[0], {r.rule: r.said for r in rules if r.verdict is not Verdict.PASS}
+
+
+def split(*modes):
+    load = in_each(modes, Registers, 25, keys=8, seed="alike")
+    return halves(["drop"], load, 2.0, calm_s=0.2, after_s=0.2)[0]
+
+
+@pytest.mark.slow
+def test_flows_of_one_seed_get_the_same_requests_and_fare_as_predicted(tmp_path):
+    modes = STRICT, Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW), OF_PRIMARIES
+    trial, broken = simulated(split(*modes), tmp_path, as_the_ring_says)
+    assert not broken
+    homes = {(one.bucket, one.key): one.primaries for one in trial.head.placements}
+    first, *others = (
+        [
+            (round(op.intended_s, 6), op.node, op.action, homes[op.place])
+            for op in trial.operations
+            if op.mode == mode.name and not op.note
+        ]
+        for mode in modes
+    )
+    assert len(first) > 50
+    assert others == [first, first]
+
+
+@pytest.mark.slow
+def test_a_node_that_counts_stand_ins_as_primaries_is_convicted(tmp_path):
+    with BUGS["counts_stand_ins_as_primaries"]():
+        _, broken = simulated(split(OF_PRIMARIES), tmp_path)
+    assert primaries.RULE in broken
+
+
+@pytest.mark.slow
+def test_every_verb_has_an_effect_that_the_lab_sees(tmp_path):
+    clients = crew(SIDES)
+    words = "clock n1 +30", "lose-replies n2", "delay n3", "pause n4", "kill n5", "cut n1 n2"
+    faults = [
+        fault
+        for text in words
+        for fault in FaultSpec.parse(text).plans(NODES, [client.name for client in clients])
+    ]
+    plan = TrialPlan(
+        name="all",
+        title="all",
+        clients=clients,
+        load=in_each([STRICT], Registers, 15, keys=60),
+        faults=[
+            Scheduled(fault=fault, at_s=3.5 * number, lasts_s=2)
+            for number, fault in enumerate([*faults, Killed(nodes=("n3",), wiped=True)])
+        ],
+        node={"heartbeat_interval_s": 0.5, "gossip_interval_s": 0.5},
+    )
+    trial, broken = simulated(plan, tmp_path)
+    assert not broken
+    kinds = {fault.kind for fault in trial.head.faults}
+    assert kinds == {"clock", "reset", "latency", "pause", "kill", "cut", "wipe"}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "cause"),
+    [
+        (["run", "quick"], "script"),
+        (["run", "power-cut"], "real disk"),
+        (["run", "replaced-node"], "members"),
+        (["matrix", "--secure"], "--secure"),
+    ],
+)
+def test_what_cannot_be_simulated_is_refused_before_anything_starts(arguments, cause, tmp_path):
+    result = CliRunner().invoke(main, [*arguments, "--simulated", "--out", str(tmp_path)])
+    assert result.exit_code == 2
+    assert cause in result.output
+    assert not list(tmp_path.iterdir())
+
+
+def map_without_the_extra(out, hash_seed):
+    """What the command prints, and its run's directory."""
+    program = (
+        "import runpy, sys;"
+        "sys.modules.update(numpy=None, redis=None, matplotlib=None, jinja2=None);"
+        "runpy.run_module('chaos', run_name='__main__')"
+    )
+    arguments = f"matrix --simulated --light --fault split --seed 1 --out {out}".split()
+    environment = os.environ | {"PYTHONHASHSEED": hash_seed}
+    said = subprocess.check_output([sys.executable, "-c", program, *arguments], env=environment)
+    [directory] = out.iterdir()
+    return said.decode(), directory
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_without_the_extra_the_map_is_a_table_that_says_it_is_simulated(tmp_path):
+    said, directory = map_without_the_extra(tmp_path, "1")
+    assert "The CAP map: split 2 | 3 (simulated)" in said
+    assert "[chaos]" in said
+    summary = json.loads((directory / "summary.json").read_text())
+    assert summary["simulated"]
+    dots = summary["findings"]["cap"]
+    assert len({(dot["requests"], dot["keys"]) for dot in dots}) == 1
+    assert all(dot["unavailable"] or dot["stale"] for dot in dots)
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(600)
+def test_a_seed_gives_the_same_recording_in_another_process(tmp_path):
+    first, second = (
+        {path.name: path.read_bytes() for path in directory.glob("split/*.json*")}
+        for hash_seed in "12"
+        for _, directory in [map_without_the_extra(tmp_path / hash_seed, hash_seed)]
+    )
+    assert first
+    assert [name for name in first if first[name] != second[name]] == []
