@@ -51,6 +51,7 @@ SMALL_QUOTA = replace(FIVE, settings=replace(ALONE, hints_bytes_max=QUOTA_BYTES,
 """With anti-entropy, as some hints are refused."""
 
 KEYS = [key_of(f"k{number}") for number in range(200)]
+MANY = [key_of(f"m{number}") for number in range(800)]  # more than go out at once
 
 
 async def write(world: World, keys: Sequence[Key], quorum: WriteQuorum = W2) -> None:
@@ -155,7 +156,7 @@ def test_a_holder_that_starts_after_its_target_came_back_still_delivers() -> Non
 def test_a_target_that_dies_in_the_middle_gets_the_rest_when_it_is_back() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        await without(world, "n5")
+        await without(world, "n5", MANY)
         before = hints_for(world, "n5")
         await world.start("n5")
         await until(lambda: hints_for(world, "n5") < before, within_s=30, every_s=0.001)
@@ -164,7 +165,7 @@ def test_a_target_that_dies_in_the_middle_gets_the_rest_when_it_is_back() -> Non
         assert 0 < hints_for(world, "n5") < before
         assert wrong_ledgers(world) == []
         await world.start("n5")
-        await all_arrived(world)
+        await all_arrived(world, MANY)
 
     in_world(1, SLOW_DISKS, scenario)
 
@@ -173,8 +174,7 @@ def test_a_target_that_dies_in_the_middle_gets_the_rest_when_it_is_back() -> Non
 def test_a_holder_that_dies_in_the_middle_delivers_the_rest_when_it_is_back() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        many = [key_of(f"m{number}") for number in range(800)]  # more than go out at once
-        await without(world, "n5", many)
+        await without(world, "n5", MANY)
         [holder, *_] = [node.view.me for node in world.running() if node.reports.own.hints().hints]
         before = hints_at(world, holder)
         await world.start("n5")
@@ -182,7 +182,7 @@ def test_a_holder_that_dies_in_the_middle_delivers_the_rest_when_it_is_back() ->
         world.crash(holder)
         await world.start(holder)
         assert 0 < hints_at(world, holder) < before
-        await all_arrived(world, many)
+        await all_arrived(world, MANY)
 
     in_world(1, SLOW_DISKS, scenario)
 
