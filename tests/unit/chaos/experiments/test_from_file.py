@@ -1,0 +1,91 @@
+"""Users' experiment files: what they become, and how their mistakes are named."""
+
+import pytest
+from click.testing import CliRunner
+
+from chaos.cli import main
+from chaos.errors import SettingError
+from chaos.experiments.file_format import TEMPLATE
+from chaos.model.faults import Killed, Paused
+from chaos.model.modes import Mode
+from chaos.run.files import read_experiment
+
+SPLIT = '"split n1,n2 n3,n4,n5"'
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(text, encoding="utf-8"):
+        (tmp_path / "mine.toml").write_bytes(text.encode(encoding))
+        return read_experiment(tmp_path / "mine.toml")
+
+    return read
+
+
+def plan_of(experiment):
+    [plan] = experiment.trials(["drop"], 1)
+    return plan
+
+
+def test_new_writes_a_file_that_can_run_and_replaces_none(tmp_path):
+    path = tmp_path / "mine.toml"
+    assert CliRunner().invoke(main, ["new", str(path)]).exit_code == 0
+    assert Mode(r=2, w=2, sloppy=True, pr=2, pw=2) in plan_of(read_experiment(path)).modes
+    path.write_text("edited")
+    assert CliRunner().invoke(main, ["new", str(path)]).exit_code == 2
+    assert path.read_text() == "edited"
+
+
+def test_sides_and_captions_follow_from_the_faults(read):
+    experiment = read(TEMPLATE.replace(SPLIT, '"split n4"').replace("lasts_s = 6", "lasts_s = 9"))
+    assert plan_of(experiment).sides == {"A": ("n4",), "B": ("n1", "n2", "n3", "n5")}
+    assert experiment.faults == "For 9 s, n4 is cut off from n1, n2, n3 and n5."
+    assert "at most 5 % of requests are refused" in experiment.hypothesis
+
+
+def test_nodes_that_are_killed_together_restart_together(read):
+    more = '[[faults]]\nfault = "pause n3"\n[[faults]]\nfault = "kill n2"\n'
+    faults = plan_of(read(TEMPLATE.replace(SPLIT, '"kill n1"') + more)).faults
+    assert [each.fault for each in faults] == [Killed(nodes=("n1", "n2")), Paused(node="n3")]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_from_windows_gives_the_same_plan(read, encoding):
+    assert plan_of(read(TEMPLATE.replace("\n", "\r\n"), encoding)) == plan_of(read(TEMPLATE))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "named"),
+    [
+        ("nodes = 5", "nodes = five", "line 2"),
+        ("nodes = 5", "nodes = 4", r"faults\]\] number 1: there is no node 'n5'"),
+        ("nodes = 5", 'nodes = "5"', "nodes is the text '5', but must be a whole number"),
+        ("keys = 40", "nodes = 4", r"\[load\]: the key 'nodes' .* at the top"),
+        ("[[faults]]", "[[fault]]", "did you mean 'faults'"),
+        ("lasts_s", "lasts", "did you mean 'lasts_s'"),
+        ("lasts_s = 6", "lasts_s = nan", "lasts_s is nan"),
+        (SPLIT, '"spilt n1"', "did you mean 'split'"),
+        (SPLIT, '"clock n1 0"', "breaks nothing"),
+        (SPLIT, '"kill n1"\n[[faults]]\nfault = "pause n1"', "number 1 and 2: both stop n1"),
+        ("pr = 2 ", "pr = 4 ", r"quorums\]\] number 2: pr is 4"),
+        ("pr = 2 ", "n = 7 ", "only 5 nodes"),
+        ("r = 2\nw = 2\npr", "w = 2\npr", "number 2: r is missing"),
+        ("stale_max", "stale_mx", "number 2: expect: .* did you mean 'stale_max'"),
+        ("stale_max = 0", "stale_max = 0, stale_min = 1", "stale_min is above"),
+        ('= "siblings"', '= "newest"', '"siblings" or "lww"'),
+        ("[load]", "[[quorums]]\nr = 2\nw = 2\n[load]", "number 2: sloppy 2/2 is there twice"),
+        (TEMPLATE, "", "faults is missing"),
+    ],
+    ids=lambda value: value[:20],
+)
+def test_a_mistake_is_named_with_its_place(read, old, new, named):
+    assert old in TEMPLATE
+    with pytest.raises(SettingError, match=f"mine.toml: .*{named}"):
+        read(TEMPLATE.replace(old, new))
+
+
+def test_a_mistake_starts_nothing(tmp_path):
+    (tmp_path / "mine.toml").write_text("nodes = 0")
+    arguments = ["run", str(tmp_path / "mine.toml"), "--out", str(tmp_path / "runs")]
+    assert CliRunner().invoke(main, arguments).exit_code == 2
+    assert not (tmp_path / "runs").exists()
