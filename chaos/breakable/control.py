@@ -12,7 +12,7 @@ asks.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
 from dataclasses import replace
@@ -20,15 +20,15 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from chaos.breakable import observations
+from chaos.breakable.applying import set_links, set_process
 from chaos.breakable.in_force import CUTS, STOPS, InForce, Target
 from chaos.breakable.situation import ShownNode, Situation
-from chaos.breakable.wiring import ADDED_MAX, CLIENTS, emptied, wired
+from chaos.breakable.wiring import ADDED_MAX, emptied, wired
 from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
 from chaos.host.ports import HOST, free_base_port
-from chaos.host.waiting import until
 from chaos.model import links
-from chaos.model.links import CutKind, Effect, Link, Toxic
-from chaos.model.verbs import LOST_REPLY, VERBS, FaultSpec, parse_groups
+from chaos.model.links import Link
+from chaos.model.verbs import VERBS, FaultSpec, parse_groups
 from chaos.toxiproxy.getting import Say
 from dynamo.client.client import Client
 from dynamo.core.reports.wording import pluralize
@@ -38,7 +38,6 @@ from dynamo.local.cluster_directory import NODES_DEFAULT
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.settling import ask_removed
 
-_NOTICED_S_MAX: Final = 30.0  # two seconds are usual
 _TURN_S_MAX: Final = 60.0
 _HISTORY_MAX: Final = 50
 
@@ -199,7 +198,7 @@ class ClusterControl:
         async with self._turn():
             self._faults.end(VERBS)
             said = await self._repaired(self.nodes)
-            await _until_none(lambda: observations.why_unequal(self._serving[0]))
+            await observations.until_none(lambda: observations.why_unequal(self._serving[0]))
             return said
 
     async def reset(self) -> str:
@@ -207,10 +206,12 @@ class ClusterControl:
         assert self._for_tests
         async with self._turn(asks_nodes=False):
             self._faults, self._added = InForce(), 0
-            await self._set_links()
+            await set_links(self._mesh, self._faults)
             await emptied(self._local)
-            await self._set_links()
-            await _until_none(lambda: observations.why_unnoticed(self._serving, self.show()))
+            await set_links(self._mesh, self._faults)
+            await observations.until_none(
+                lambda: observations.why_unnoticed(self._serving, self.show())
+            )
             return "The cluster is healed and empty."
 
     def _require_possible(self, fault: FaultSpec) -> None:
@@ -224,53 +225,12 @@ class ClusterControl:
 
     async def _follow(self, names: Collection[str]) -> None:
         """Bring all links, and the processes of these nodes, in line with the faults."""
-        changes = [self._set_process(node) for name, node in self.nodes.items() if name in names]
+        nodes = [node for name, node in self.nodes.items() if name in names]
+        changes = (set_process(node, self._faults) for node in nodes)
         failures = await asyncio.gather(*changes, return_exceptions=True)
-        await self._set_links()
+        await set_links(self._mesh, self._faults)
         for failure in filter(None, failures):
             raise failure
-
-    async def _set_process(self, node: NodeProcess) -> None:
-        clock = self._faults.on_nodes("clock").get(node.name)
-        offset_s = float(clock.offset_s if clock else 0)
-        is_killed = node.name in self._faults.on_nodes("kill")
-        if is_killed:
-            await node.kill()
-        if offset_s != node.config.clock_offset_s:  # a node reads it only when it starts
-            await node.stop()
-            node.reconfigure(lambda config: replace(config, clock_offset_s=offset_s))
-        if is_killed:
-            return
-        if node.pid is None:
-            await node.start()
-        if node.state is ProcessState.STARTING:
-            await node.ready()
-        if node.name in self._faults.on_nodes("pause"):
-            node.pause()
-        else:
-            node.resume()
-
-    async def _set_links(self) -> None:
-        if self._mesh is None:
-            return
-        toxics: dict[Link, list[Toxic]] = {}
-        for way, fault in self._faults.on_ways("delay").items():
-            for link, stream in way.streams if fault.delay_ms else ():
-                toxics.setdefault(link, []).append(links.latency(stream, fault.delay_ms))
-        for node in self._faults.on_nodes("lose-replies"):
-            toxics |= {Link(client, node): [LOST_REPLY] for client in CLIENTS}
-        cuts = links.cut(self._faults.on_ways(*CUTS), CutKind.DROP, self._mesh.links)
-        disturbed = links.disturb_each("fault", toxics).toxics
-        # A dead node refuses connections, which tells a client that its request had no effect.
-        dead = self._faults.on_nodes("kill")
-        effect = Effect(
-            refused=frozenset(link for link in self._mesh.client_links if link.target in dead),
-            toxics={
-                link: {**disturbed.get(link, {}), **cuts.toxics.get(link, {})}
-                for link in {*disturbed, *cuts.toxics}
-            },
-        )
-        await self._mesh.apply("faults", effect)
 
     # -- members ---------------------------------------------------------------------------------
 
@@ -297,7 +257,7 @@ class ClusterControl:
         async with self._turn():
             names = [node.name for node in self._named(nodes)]
             self._require_whole()
-            async with self._serving[0].client(_NOTICED_S_MAX) as client:
+            async with self._serving[0].client(observations.NOTICED_S_MAX) as client:
                 try:
                     plan = await client.plan_changes({"leave": names})
                 except DynamoError as error:
@@ -363,7 +323,9 @@ class ClusterControl:
 
     async def _noticed(self) -> str:
         ON_CHANGE.get()()
-        await _until_none(lambda: observations.why_unnoticed(self._serving, self.show()))
+        await observations.until_none(
+            lambda: observations.why_unnoticed(self._serving, self.show())
+        )
         return await self.describe()
 
     async def _repaired(self, names: Collection[str]) -> str:
@@ -380,7 +342,7 @@ class ClusterControl:
         finally:
             await self._follow(names)
         described = await self._noticed()
-        await _until_none(why_undelivered)
+        await observations.until_none(why_undelivered)
         delivered = 0
         for node in self._serving:
             delivered += await observations.hints_delivered(node) - before.get(node.pid, 0)
@@ -391,18 +353,3 @@ class ClusterControl:
         if len(self.show().sides) == 1:
             said.append(await observations.conflicts(self._serving[0]))
         return " ".join(said)
-
-
-async def _until_none(obstacle: Callable[[], Awaitable[str]]) -> None:
-    why = "the nodes do not answer"
-
-    async def is_gone() -> bool:
-        nonlocal why
-        try:
-            why = await obstacle()
-        except DynamoError as error:
-            why = str(error)
-        return not why
-
-    if not await until(is_gone, within_s=_NOTICED_S_MAX):
-        raise ClusterError(f"the change is made, but after {_NOTICED_S_MAX:g} s {why}")

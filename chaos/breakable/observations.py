@@ -2,11 +2,13 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, cast
 
 from chaos.breakable.situation import Situation
+from chaos.errors import ClusterError
+from chaos.host.waiting import until
 from dynamo.client.client import Client
 from dynamo.client.reports import members_of, parse_report
 from dynamo.core.cluster.routing_table import decode_table
@@ -18,12 +20,29 @@ from dynamo.errors import DynamoError
 from dynamo.local.node_process import NodeProcess
 
 ASK_S_MAX: Final = 5.0
+NOTICED_S_MAX: Final = 30.0  # two seconds are usual
 
 LOAD_BUCKET: Final = "demo-load"
 """Holds generated load, whose conflicts are not reported."""
 
 _SEARCH_S_MAX: Final = 5.0
 _NAMED_MAX: Final = 5
+
+
+async def until_none(obstacle: Callable[[], Awaitable[str]]) -> None:
+    """Wait until `obstacle` names none. Raises `ClusterError` with the last one otherwise."""
+    why = "the nodes do not answer"
+
+    async def is_gone() -> bool:
+        nonlocal why
+        try:
+            why = await obstacle()
+        except DynamoError as error:
+            why = str(error)
+        return not why
+
+    if not await until(is_gone, within_s=NOTICED_S_MAX):
+        raise ClusterError(f"the change is made, but after {NOTICED_S_MAX:g} s {why}")
 
 
 async def why_unnoticed(nodes: Iterable[NodeProcess], situation: Situation) -> str:

@@ -3,12 +3,11 @@
 import os
 import re
 import signal
-from contextlib import suppress
-from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import START_S_MAX, dynamo, eventually, free_base_port
+from tests.cluster.harness import dynamo, free_base_port
+from tests.demo.processes import processes_of, until_none_is_left
 
 pytestmark = [pytest.mark.chaos, pytest.mark.linux]
 
@@ -27,19 +26,6 @@ async def typed(line, status=0):
         ended, errors = await command.ends(), await command.errors()
     assert ended == status, errors
     return command.said + errors
-
-
-def processes_of(directory):
-    found = {}
-    for path in Path("/proc").glob("[0-9]*/cmdline"):
-        with suppress(OSError):
-            if bytes(directory) in (line := path.read_bytes()):
-                found[int(path.parent.name)] = line
-    return found
-
-
-async def until_none_is_left(directory):
-    await eventually(lambda: not processes_of(directory), within_s=START_S_MAX, what="all exit")
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])

@@ -1,0 +1,57 @@
+"""Brings real processes and links in line with the faults in force."""
+
+from dataclasses import replace
+
+from chaos.access.mesh import Mesh
+from chaos.breakable.in_force import CUTS, InForce
+from chaos.breakable.wiring import CLIENTS
+from chaos.model import links
+from chaos.model.links import CutKind, Effect, Link, Toxic
+from chaos.model.verbs import LOST_REPLY
+from dynamo.local.node_process import NodeProcess, ProcessState
+
+
+async def set_process(node: NodeProcess, faults: InForce) -> None:
+    """Kill, start, pause or resume a node, with its clock, as the faults have it."""
+    clock = faults.on_nodes("clock").get(node.name)
+    offset_s = float(clock.offset_s if clock else 0)
+    is_killed = node.name in faults.on_nodes("kill")
+    if is_killed:
+        await node.kill()
+    if offset_s != node.config.clock_offset_s:  # a node reads it only when it starts
+        await node.stop()
+        node.reconfigure(lambda config: replace(config, clock_offset_s=offset_s))
+    if is_killed:
+        return
+    if node.pid is None:
+        await node.start()
+    if node.state is ProcessState.STARTING:
+        await node.ready()
+    if node.name in faults.on_nodes("pause"):
+        node.pause()
+    else:
+        node.resume()
+
+
+async def set_links(mesh: Mesh | None, faults: InForce) -> None:
+    """Give every link the state that the faults have for it."""
+    if mesh is None:
+        return
+    toxics: dict[Link, list[Toxic]] = {}
+    for way, fault in faults.on_ways("delay").items():
+        for link, stream in way.streams if fault.delay_ms else ():
+            toxics.setdefault(link, []).append(links.latency(stream, fault.delay_ms))
+    for node in faults.on_nodes("lose-replies"):
+        toxics |= {Link(client, node): [LOST_REPLY] for client in CLIENTS}
+    cuts = links.cut(faults.on_ways(*CUTS), CutKind.DROP, mesh.links)
+    disturbed = links.disturb_each("fault", toxics).toxics
+    # A dead node refuses connections, which tells a client that its request had no effect.
+    dead = faults.on_nodes("kill")
+    effect = Effect(
+        refused=frozenset(link for link in mesh.client_links if link.target in dead),
+        toxics={
+            link: {**disturbed.get(link, {}), **cuts.toxics.get(link, {})}
+            for link in {*disturbed, *cuts.toxics}
+        },
+    )
+    await mesh.apply("faults", effect)

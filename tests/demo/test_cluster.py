@@ -1,0 +1,124 @@
+"""`BreakableCluster`, as the tests of an application use it."""
+
+import asyncio
+import socket
+import time
+from urllib.parse import urlsplit
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from chaos.breakable.cluster import BreakableCluster
+from chaos.errors import SettingError
+from dynamo import DynamoError
+
+pytestmark = pytest.mark.chaos
+
+ALL = "n1,n2,n3,n4,n5"
+
+
+def believed_up(cluster, node):
+    with cluster.sync_client(node) as client:
+        members = client.members()["members"]
+    return ",".join(member["node"] for member in members if member["opinion"] == "up")
+
+
+def is_refused(url):
+    with socket.socket() as probe:
+        return probe.connect_ex((urlsplit(url).hostname, urlsplit(url).port)) != 0
+
+
+def redis_of(cluster, node, database=0):
+    return redis.from_url(f"{cluster.redis_url(node)}/{database}", retry=Retry(NoBackoff(), 0))
+
+
+def test_blocks_nest_and_end_their_faults_also_after_an_error(dynamo_cluster):
+    with dynamo_cluster.split("n1,n2") as said:
+        assert "n1,n2 cut off from n3,n4,n5" in said
+        with pytest.raises(ZeroDivisionError), dynamo_cluster.kill("n4"):
+            assert believed_up(dynamo_cluster, "n3") == "n3,n5"
+            assert is_refused(dynamo_cluster.url("n4"))
+            raise ZeroDivisionError
+        assert believed_up(dynamo_cluster, "n3") == "n3,n4,n5"
+    assert believed_up(dynamo_cluster, "n3") == ALL
+
+
+async def test_other_tasks_run_while_a_verb_is_awaited_and_meet_the_fault(dynamo_cluster):
+    async def add(node, item):
+        async with dynamo_cluster.client(node) as client:
+            await client.bucket("carts").put("ann", item)
+
+    beside = asyncio.create_task(asyncio.sleep(0))
+    async with dynamo_cluster.split("n1,n2", "n3,n4,n5"):
+        assert beside.done()
+        await add("n1", b"milk")
+        await add("n3", b"tea")
+    dynamo_cluster.kill("n5")  # takes effect without `await`
+    with pytest.raises(DynamoError) as refused:
+        await add("n5", b"rice")
+    assert refused.value.definite
+    await dynamo_cluster.recover()
+    async with dynamo_cluster.client() as client:
+        assert (await client.divergence(keys_max=1))["equal"]
+        # As in production, the default bucket keeps only the newest value.
+        assert (await client.bucket("carts").get("ann", r=3)).value.body == b"tea"
+
+
+def test_a_request_whose_reply_is_lost_has_its_effect(dynamo_cluster):
+    with redis_of(dynamo_cluster, "n1") as store, dynamo_cluster.sync_client("n1") as client:
+        store.incr("paid")
+        with dynamo_cluster.lose_replies("n1"):
+            with pytest.raises(redis.ConnectionError):
+                store.incr("paid")
+            with pytest.raises(DynamoError) as lost:
+                client.bucket("b").put("k", b"stored")
+        assert not lost.value.definite
+        assert (store.get("paid"), bool(client.bucket("b").get("k"))) == (b"2", True)
+
+
+def test_a_wrong_clock_lasts_until_its_block_ends(dynamo_cluster):
+    def ahead_s():
+        with redis_of(dynamo_cluster, "n2") as store:
+            return store.time()[0] - time.time()
+
+    with dynamo_cluster.clock("n2", -300):
+        assert ahead_s() == pytest.approx(-300, abs=20)
+    assert ahead_s() == pytest.approx(0, abs=20)
+
+
+def test_a_reset_leaves_nothing_of_a_test_so_that_it_can_run_again(dynamo_cluster):
+    def use():
+        with dynamo_cluster.sync_client("n1") as client, redis_of(dynamo_cluster, "n1", 3) as store:
+            assert not client.bucket("b").get("k")
+            assert store.incr("runs") == 1
+            assert not client.bucket("b").properties()["allow_mult"]
+            client.bucket("b").put("k", b"v")
+            client.bucket("b").set_properties({"allow_mult": True})
+            client.create_bucket_type("shop", {})
+            assert client.activate_bucket_type("shop")
+
+    url = dynamo_cluster.url("n1")
+    use()
+    dynamo_cluster.add()
+    dynamo_cluster.leave("n2")
+    for words in ("kill n1", "lose-replies n1", "delay n4"):
+        dynamo_cluster.fault(words)
+    dynamo_cluster.reset()
+    assert (",".join(dynamo_cluster.nodes), believed_up(dynamo_cluster, "n1")) == (ALL, ALL)
+    assert dynamo_cluster.url("n1") == url
+    use()
+
+
+async def test_the_class_serves_without_pytest_and_refuses_what_has_no_effect():
+    cluster = BreakableCluster(1)
+    with pytest.raises(SettingError, match="inside `with`"):
+        cluster.kill("n1")
+    async with cluster, cluster.client() as client:
+        await client.bucket("b").put("k", b"v")
+        url = cluster.url("n1")
+        for mistake in ("split n1", "delay n1", "kill n2"):
+            with pytest.raises(SettingError):
+                cluster.fault(mistake)
+    assert is_refused(url)

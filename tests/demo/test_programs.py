@@ -1,0 +1,88 @@
+"""`dynamo chaos exec` and a user's pytest, as processes."""
+
+import asyncio
+import itertools
+import os
+import signal
+import sys
+
+import pytest
+
+from chaos.breakable.execution import turns
+from chaos.model.verbs import VERBS
+from tests.cluster.harness import START_S_MAX, dynamo, eventually
+from tests.demo.processes import processes_of, until_none_is_left
+
+pytestmark = [pytest.mark.chaos, pytest.mark.linux]
+
+UNTIL_REFUSED = """
+import os, sys, urllib.request
+url = os.environ["DYNAMO_NODES"].split(",")[1] + "/ping"
+assert os.environ["DYNAMO_REDIS_URLS"].count("redis://") == 3
+try:
+    while urllib.request.urlopen(url).read():
+        pass
+except OSError:
+    urllib.request.urlopen(os.environ["DYNAMO_RECOVER_URL"], b"").read()
+urllib.request.urlopen(url).read()
+sys.exit(int(sys.argv[2]))
+"""
+
+HANGING_TEST = """
+import pathlib, time
+
+def test_fails(dynamo_cluster):
+    dynamo_cluster.kill("n1")
+    raise ZeroDivisionError
+
+def test_hangs(dynamo_cluster):
+    with dynamo_cluster.sync_client("n1") as client, dynamo_cluster.pause("n2"):
+        client.ping()
+        pathlib.Path("paused").touch()
+        time.sleep(300)
+"""
+
+
+def test_a_seed_decides_the_faults_and_draws_every_verb():
+    def drawn(seed):
+        return list(itertools.islice(turns(seed, ["n1", "n2"], []), 100))
+
+    assert drawn(1) == drawn(1) != drawn(2)
+    assert {turn.fault.verb for turn in drawn(1)} == set(VERBS)
+
+
+async def test_a_command_meets_the_fault_recovers_and_keeps_its_arguments_and_status():
+    program = (sys.executable, "-c", UNTIL_REFUSED, "--seed", "7")
+    async with dynamo("chaos", "exec", "--nodes", 3, "--fault", "kill n2", "--", *program) as run:
+        assert await run.ends() == 7
+        said = await run.errors()
+    assert "n2 is killed" in said
+    assert "dynamo chaos exec --seed" in said
+    assert "before any fault" not in said
+
+
+async def test_a_signal_reaches_the_command_and_a_run_without_a_fault_says_so():
+    program = ("sh", "-c", "kill -TERM $PPID; exec sleep 300")
+    async with dynamo("chaos", "exec", "--nodes", 2, "--seed", 0, "--", *program) as run:
+        assert await run.ends() == 128 + signal.SIGTERM
+        assert "before any fault" in await run.errors()
+
+
+@pytest.mark.parametrize(
+    "number", [signal.SIGKILL, pytest.param(signal.SIGINT, marks=pytest.mark.thorough)]
+)
+async def test_no_process_outlives_pytest(tmp_path, number):
+    (tmp_path / "test_app.py").write_text(HANGING_TEST)
+    nodes = tmp_path / "nodes"
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "pytest", "-p", "chaos.pytest_plugin", f"--basetemp={nodes}"),
+        cwd=tmp_path,
+        env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+    )
+    try:
+        await eventually((tmp_path / "paused").exists, within_s=3 * START_S_MAX, what="a pause")
+        assert len(processes_of(nodes)) > 7
+    finally:
+        process.send_signal(number)
+        await process.wait()
+    await until_none_is_left(nodes)
