@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import time
+from contextlib import suppress
 from urllib.parse import urlsplit
 
 import pytest
@@ -37,7 +38,7 @@ def redis_of(cluster, node, database=0):
 def test_blocks_nest_and_end_their_faults_also_after_an_error(dynamo_cluster):
     with dynamo_cluster.split("n1,n2") as said:
         assert "n1,n2 cut off from n3,n4,n5" in said
-        with pytest.raises(ZeroDivisionError), dynamo_cluster.kill("n4"):
+        with suppress(ZeroDivisionError), dynamo_cluster.kill("n4"):
             assert believed_up(dynamo_cluster, "n3") == "n3,n5"
             assert is_refused(dynamo_cluster.url("n4"))
             raise ZeroDivisionError

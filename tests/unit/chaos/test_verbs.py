@@ -1,5 +1,8 @@
 """The words for faults, and the forms that follow from them."""
 
+import re
+from pathlib import Path
+
 import pytest
 
 from chaos.errors import SettingError
@@ -33,6 +36,13 @@ def test_a_fault_is_printed_as_it_was_written_and_as_a_call(words, call, said):
 
 def test_every_verb_has_an_example_above():
     assert {words.split()[0] for words, _, _ in FORMS} == set(VERBS)
+
+
+def test_the_manual_gives_each_verb_with_its_call():
+    page = (Path(__file__).parents[3] / "docs/reference/faults.md").read_text()
+    rows = re.findall(r"^\| `(.+?)` \| `(.+?)` \|", page, re.M)
+    assert [FaultSpec.parse(words).call for words, _ in rows] == [call for _, call in rows]
+    assert {words.split()[0] for words, _ in rows} == set(VERBS)
 
 
 @pytest.mark.parametrize(
