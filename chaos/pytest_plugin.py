@@ -41,6 +41,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.fixture
+def dynamo_cluster(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> object:
+    """Five real nodes that the test can break. They are healed and empty when it begins."""
+    from chaos.fixtures.cluster import empty_cluster
+
+    return empty_cluster(pytestconfig, tmp_path_factory)
+
+
+@pytest.fixture
 def dynamo_simulation() -> object:
     """Five nodes on virtual time. The test runs many times, under drawn faults."""
     from chaos.fixtures.per_run import CLUSTER

@@ -19,7 +19,8 @@ from typing import Any, Self
 
 from chaos.breakable.control import ON_CHANGE, ClusterControl
 from chaos.errors import SettingError
-from chaos.model.verbs import DELAY_MS_DEFAULT, FaultSpec
+from chaos.model.calls import FaultCalls
+from chaos.model.verbs import FaultSpec
 from dynamo.client.client import Client
 from dynamo.client.sync_client import SyncClient
 from dynamo.credentials import NO_LOGIN
@@ -76,7 +77,7 @@ class Fault(Change):
         self._is_entered = True
 
 
-class BreakableCluster:
+class BreakableCluster(FaultCalls[Fault]):
     """The nodes n1, n2, ... behind Toxiproxy, which run inside `with` or `async with`.
 
     A group of nodes is one text, such as "n1,n2". Faults add up. A verb returns when the nodes have
@@ -89,7 +90,7 @@ class BreakableCluster:
 
     def __init__(self, nodes: int = NODES_DEFAULT, *, data_dir: Path | str | None = None) -> None:
         """Starts nothing yet. `data_dir` keeps the logs; an earlier cluster in it is deleted."""
-        if not isinstance(nodes, int) or nodes < 1:
+        if type(nodes) is not int or nodes < 1:
             raise SettingError(f"`nodes` is a number from 1, not {nodes!r:.40}")
         self._count, self._data_dir = nodes, data_dir
         self._running: tuple[ClusterControl, asyncio.AbstractEventLoop] | None = None
@@ -140,35 +141,6 @@ class BreakableCluster:
         """A blocking client that knows only these nodes; by default all."""
         return SyncClient(self._control.urls(*nodes), **NO_LOGIN)
 
-    def split(self, *sides: str) -> Fault:
-        """Cut the links between these sides. Nodes that are not named are another side."""
-        return self.fault(FaultSpec.of("split", *sides))
-
-    def cut(self, source: str, target: str, *, one_way: bool = False) -> Fault:
-        """Drop all bytes between two groups; with `one_way`, only those that `source` sends."""
-        return self.fault(FaultSpec.of("cut", source, target, one_way=one_way))
-
-    def delay(self, source: str, target: str = "", *, delay_ms: int = DELAY_MS_DEFAULT) -> Fault:
-        """Delay the bytes in both directions between `source` and `target`, or all other nodes."""
-        groups = [source, target] if target else [source]
-        return self.fault(FaultSpec.of("delay", *groups, delay_ms=delay_ms))
-
-    def kill(self, nodes: str) -> Fault:
-        """End processes with SIGKILL. Their data stays."""
-        return self.fault(FaultSpec.of("kill", nodes))
-
-    def pause(self, nodes: str) -> Fault:
-        """Freeze processes with SIGSTOP. Their connections stay open."""
-        return self.fault(FaultSpec.of("pause", nodes))
-
-    def lose_replies(self, nodes: str) -> Fault:
-        """These nodes carry out clients' requests, and the connection closes before the reply."""
-        return self.fault(FaultSpec.of("lose-replies", nodes))
-
-    def clock(self, nodes: str, offset_s: float) -> Fault:
-        """Restart nodes with a clock that is so far ahead."""
-        return self.fault(FaultSpec.of("clock", nodes, offset_s=offset_s))
-
     def fault(self, words: FaultSpec | str) -> Fault:
         """Begin a fault that is given in words, such as "split n1,n2 n3,n4,n5"."""
         fault, key = FaultSpec.parse(str(words)), object()
@@ -214,7 +186,7 @@ class BreakableCluster:
         made = Future[str]()
 
         async def reporting(control: ClusterControl) -> str:
-            ON_CHANGE.set(lambda: made.done() or made.set_result(""))
+            ON_CHANGE.set(lambda: None if made.done() else made.set_result(""))
             return await work(control)
 
         noticed = self._submit(reporting)

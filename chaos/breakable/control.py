@@ -21,12 +21,11 @@ from typing import Any, Final, Self
 
 from chaos.breakable import observations
 from chaos.breakable.applying import set_links, set_process
-from chaos.breakable.in_force import CUTS, STOPS, InForce, Target
+from chaos.breakable.in_force import CUTS, STOPS, InForce
 from chaos.breakable.situation import ShownNode, Situation
 from chaos.breakable.wiring import ADDED_MAX, emptied, wired
 from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
 from chaos.host.ports import HOST, free_base_port
-from chaos.model import links
 from chaos.model.links import Link
 from chaos.model.verbs import VERBS, FaultSpec, parse_groups
 from chaos.toxiproxy.getting import Say
@@ -177,13 +176,8 @@ class ClusterControl:
         Killed and paused nodes stay so until `start`.
         """
         async with self._turn():
-            targets: Collection[Target] | None = None
-            if source or target:
-                groups = parse_groups([source, target] if target else [source], self.nodes)
-                ways = links.split(groups if target else [*groups, self.nodes])
-                targets = ways if target else {*ways, *groups[0]}
             skewed = self._faults.on_nodes("clock")
-            self._faults.end(VERBS.keys() - STOPS, targets)
+            self._faults.heal(source, target, self.nodes)
             return self._record(f"heal {source} {target}", await self._repaired(skewed))
 
     async def start(self, nodes: str = "") -> str:

@@ -3,8 +3,8 @@
 from collections.abc import Collection
 from typing import Final
 
-from chaos.model.links import Way
-from chaos.model.verbs import FaultSpec
+from chaos.model.links import Way, split
+from chaos.model.verbs import VERBS, FaultSpec, parse_groups
 
 CUTS: Final = ("split", "cut")
 STOPS: Final = ("kill", "pause")
@@ -47,6 +47,14 @@ class InForce:
                 self._faults[key] = (fault, left)
             else:
                 del self._faults[key]
+
+    def heal(self, source: str, target: str, nodes: Collection[str]) -> None:
+        """End the faults between two groups, of one, or all; but no kill or pause."""
+        targets: set[Target] | None = None
+        if source or target:
+            groups = parse_groups([source, target] if target else [source], nodes)
+            targets = {*split(groups)} if target else {*split([*groups, nodes]), *groups[0]}
+        self.end(VERBS.keys() - STOPS, targets)
 
     def on_ways(self, *verbs: str) -> dict[Way, FaultSpec]:
         """For each affected way, the last fault with one of these verbs."""

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from chaos.errors import SettingError
-from chaos.model.modes import Conflicts, Mode, N
+from chaos.model.modes import Mode, N
 from chaos.model.verbs import FaultSpec
 from dynamo.core.typos import suspected_name
 
@@ -170,7 +170,7 @@ def checked(tables: Mapping[str, object]) -> ExperimentFile:
 def _mistake_in(quorum: Quorum, file: ExperimentFile) -> str:
     if quorum.n > file.nodes:
         return f"n is {quorum.n}, but there are only {file.nodes} nodes"
-    if quorum.n != N and quorum.conflicts != Conflicts.SIBLINGS:
+    if quorum.n != N and quorum.conflicts == "lww":
         return f'with conflicts = "lww", n must be {N}'
     for name in ("r", "w", "pr", "pw"):
         if getattr(quorum, name) > quorum.n:

@@ -55,7 +55,7 @@ class FaultSpec:
         if len(self.groups) not in row.groups or extras - {row.extra}:
             raise _misspelled(self.verb)
         _require_distinct(self.nodes)
-        if not (isinstance(self.delay_ms, int) and 0 <= self.delay_ms <= DELAY_MS_MAX):
+        if not (type(self.delay_ms) is int and 0 <= self.delay_ms <= DELAY_MS_MAX):
             raise SettingError(f"a delay is from 0 to {DELAY_MS_MAX} whole ms; for more, use cut")
         if not abs(self.offset_s) <= OFFSET_S_MAX:
             raise SettingError(f"a clock can be wrong by up to {OFFSET_S_MAX} s")

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Coroutine, Generator, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, NoReturn
 
-from chaos.breakable.in_force import STOPS, Target
+from chaos.breakable.in_force import STOPS
 from chaos.errors import SettingError
-from chaos.model import links
-from chaos.model.verbs import DELAY_MS_DEFAULT, VERBS, FaultSpec, parse_groups
+from chaos.model.calls import FaultCalls
+from chaos.model.verbs import VERBS, FaultSpec, parse_groups
 from chaos.search.cases import Span, TimedFault
 from chaos.search.control import WorldControl
 from chaos.simulation import front_ends
@@ -127,7 +127,7 @@ class Injector:
         task.add_done_callback(self._changes.discard)
 
 
-class SimulatedCluster:
+class SimulatedCluster(FaultCalls[SimulatedFault]):
     """The nodes n1, n2, ... on virtual time. A group of nodes is one text, such as "n1,n2".
 
     Faults add up. Await a verb, or use it with `async with`, which ends its fault with the block.
@@ -184,49 +184,13 @@ class SimulatedCluster:
             raise
         return results if len(work) > 1 else results[0]
 
-    def split(self, *sides: str) -> SimulatedFault:
-        """Cut the links between these sides. Nodes that are not named are another side."""
-        return self.fault(FaultSpec.of("split", *sides))
-
-    def cut(self, source: str, target: str, *, one_way: bool = False) -> SimulatedFault:
-        """Drop all bytes between two groups; with `one_way`, only those that `source` sends."""
-        return self.fault(FaultSpec.of("cut", source, target, one_way=one_way))
-
-    def delay(
-        self, source: str, target: str = "", *, delay_ms: int = DELAY_MS_DEFAULT
-    ) -> SimulatedFault:
-        """Delay the bytes in both directions between `source` and `target`, or all other nodes."""
-        groups = [source, target] if target else [source]
-        return self.fault(FaultSpec.of("delay", *groups, delay_ms=delay_ms))
-
-    def kill(self, nodes: str) -> SimulatedFault:
-        """End processes as SIGKILL does. Their data stays."""
-        return self.fault(FaultSpec.of("kill", nodes))
-
-    def pause(self, nodes: str) -> SimulatedFault:
-        """Freeze processes as SIGSTOP does. Their connections stay open."""
-        return self.fault(FaultSpec.of("pause", nodes))
-
-    def lose_replies(self, nodes: str) -> SimulatedFault:
-        """These nodes carry out clients' requests, and the connection closes before the reply."""
-        return self.fault(FaultSpec.of("lose-replies", nodes))
-
-    def clock(self, nodes: str, offset_s: float) -> SimulatedFault:
-        """Set the clocks of these nodes so far ahead."""
-        return self.fault(FaultSpec.of("clock", nodes, offset_s=offset_s))
-
     def fault(self, words: FaultSpec | str) -> SimulatedFault:
         """Begin a fault that is given in words, such as "split n1,n2 n3,n4,n5"."""
         return SimulatedFault(self._control, FaultSpec.parse(str(words)))
 
     def heal(self, source: str = "", target: str = "") -> Awaitable[None]:
         """End the faults between two groups, of one, or all. It starts and resumes no node."""
-        targets: set[Target] | None = None
-        if source or target:
-            groups = parse_groups([source, target] if target else [source], self.nodes)
-            targets = {*links.split(groups if target else [*groups, self.nodes])}
-            targets.update(() if target else groups[0])
-        self._control.faults.end(VERBS.keys() - STOPS, targets)
+        self._control.faults.heal(source, target, self.nodes)
         return asyncio.create_task(self._control.repaired())
 
     def start(self, nodes: str = "") -> Awaitable[None]:

@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-import time
 from contextlib import suppress
 from urllib.parse import urlsplit
 
@@ -81,8 +80,8 @@ def test_a_request_whose_reply_is_lost_has_its_effect(dynamo_cluster):
 
 def test_a_wrong_clock_lasts_until_its_block_ends(dynamo_cluster):
     def ahead_s():
-        with redis_of(dynamo_cluster, "n2") as store:
-            return store.time()[0] - time.time()
+        with dynamo_cluster.sync_client("n2") as client:
+            return client.stats()["clock_offset_seconds"]
 
     with dynamo_cluster.clock("n2", -300):
         assert ahead_s() == pytest.approx(-300, abs=20)

@@ -4,11 +4,13 @@ import asyncio
 import itertools
 import os
 import signal
+import subprocess
 import sys
 
 import pytest
 
 from chaos.breakable.execution import turns
+from chaos.host.packages import MODULES
 from chaos.model.verbs import VERBS
 from tests.cluster.harness import START_S_MAX, dynamo, eventually
 from tests.demo.processes import processes_of, until_none_is_left
@@ -49,6 +51,12 @@ def test_a_seed_decides_the_faults_and_draws_every_verb():
 
     assert drawn(1) == drawn(1) != drawn(2)
     assert {turn.fault.verb for turn in drawn(1)} == set(VERBS)
+
+
+def test_neither_the_class_nor_exec_and_new_need_the_extra():
+    without = f"import sys; sys.modules.update(dict.fromkeys({list(MODULES.values())}))"
+    use = "import chaos.fixtures.cluster, chaos.__main__ as m; m.chaos(['exec', '--help'])"
+    assert b"DYNAMO_NODES" in subprocess.check_output([sys.executable, "-c", f"{without}; {use}"])
 
 
 async def test_a_command_meets_the_fault_recovers_and_keeps_its_arguments_and_status():
