@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.cluster.placement import NAME, Seat, SeatState
-from dynamo.core.moves.survey import OBSTACLE_CHARS_MAX, MoveProgress
+from dynamo.core.moves.survey import OBSTACLE_CHARS_MAX, ChunkProgress, MoveProgress
 from dynamo.core.moves.transitions import found_cluster
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.calls import Send
@@ -72,6 +72,7 @@ class Elasticity:
         orphans: Orphans,
         *,
         fetch_promises: FetchPromises,
+        chunk_progress: Callable[[], ChunkProgress],
         on_founding: Callable[[int, bool], Awaitable[None]],
         planner: Planner,
     ) -> None:
@@ -80,6 +81,7 @@ class Elasticity:
         self._refill = stores.refill
         self._publisher = publisher
         self._wall_ms = ctx.wall_ms
+        self._chunk_progress = chunk_progress
         self._on_founding = on_founding
         self._founding_tries = 0
         self._planner = planner
@@ -132,6 +134,7 @@ class Elasticity:
             awaits_level=self._awaits_level,
             born_ms=placement.born_ms if (placement := self._view.ring.placement) else None,
             copied=frozenset(copying.copied),
+            chunks=self._chunk_progress(),
             copy_s=self._pace.copy_s,
             copy_bytes_per_s=self._pace.bytes_per_s,
             obstacle=self._obstacle()[:OBSTACLE_CHARS_MAX],

@@ -36,7 +36,7 @@ def due_placement(
     )
     if after is not None:
         return in_waves(after, survey, wave_bytes_max)
-    if placement.queued and may_switch_some:
+    if placement.queued and (may_switch_some or not placement.joint):
         after = in_waves(
             transitions.with_members(placement, placement.members), survey, wave_bytes_max
         )

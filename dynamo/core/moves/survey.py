@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Mapping, Set
 from dataclasses import dataclass, fields
 from statistics import median_low
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -19,6 +19,21 @@ from dynamo.errors import CodecError
 OBSTACLE_CHARS_MAX: Final = 200
 
 
+class ChunkProgress(NamedTuple):
+    """What one node has of large collections (`node/extensions/chunks/ahead_of_moves.py`).
+
+    Attributes:
+        held: the partitions in which it has chunks.
+        sent: the queued ones among them whose new replicas have the chunks too.
+    """
+
+    held: Annotated[frozenset[int], COUNTED] = frozenset()
+    sent: Annotated[frozenset[int], COUNTED] = frozenset()
+
+
+NO_CHUNKS: Final = ChunkProgress()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MoveProgress:
     """One node's report on its part in a move.
@@ -29,6 +44,7 @@ class MoveProgress:
         awaits_level: its settings need a higher level of the cluster. Until then `seat` lacks them.
         born_ms: when its cluster was founded; None if it has no placement.
         copied: the moving partitions that it has fully copied from their old replicas.
+        chunks: its part in moves of large collections. Releases up to 0.4.0 ignore it.
         copy_s: the time that it takes for one copy; 0.0 if it has not made any.
         copy_bytes_per_s: its pace in its last large move; 0 if there was none. Release 0.1.0
             ignores it.
@@ -47,6 +63,7 @@ class MoveProgress:
     awaits_level: bool = False
     born_ms: int | None = None
     copied: Annotated[frozenset[int], COUNTED] = frozenset()
+    chunks: ChunkProgress = NO_CHUNKS
     copy_s: Annotated[float, msgspec.Meta(ge=0, le=1e9)] = 0.0
     copy_bytes_per_s: Annotated[int, msgspec.Meta(ge=0)] = 0
     obstacle: Annotated[str, msgspec.Meta(max_length=OBSTACLE_CHARS_MAX)] = ""

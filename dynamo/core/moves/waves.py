@@ -4,6 +4,9 @@ A joint partition costs its requests a further replica and a second quorum, howe
 copied. Its deleted keys are not collected, and a new replica that is down causes hints. So a
 partition is joint only while it is being copied, or will be soon. The others are *queued*: their
 new replicas are decided, but the old ones serve alone.
+
+A partition with large collections also stays queued until its new replicas have their chunks, since
+they could acknowledge no write of these keys before.
 """
 
 from collections import Counter
@@ -14,6 +17,7 @@ from typing import Final
 from dynamo.core.cluster.placement import Placement
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.survey import MoveProgress, Survey, copy_bytes, sources_of
+from dynamo.core.quorum import majority
 
 WAVE_BYTES_MAX: Final = 128 * 2**20
 """The most data that one node copies in one wave of a move.
@@ -31,7 +35,7 @@ next epoch.
 
 
 def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
-    """Queue the moves in `after` that do not fit into the current wave.
+    """Queue the moves in `after` that do not fit into the current wave, or wait for chunks.
 
     Partitions that cannot be copied now have a wave of their own, and hold up no others.
 
@@ -49,7 +53,12 @@ def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
     for partition in sorted(after.targets, key=lambda p: (p not in before.joint, p)):
         can_end = _can_finish_move(after, partition, survey.progress_by_node)
         waves = [(node, can_end) for node in after.newcomers(partition)]
-        if partition in before.joint:
+        if _awaits_chunks(after, partition, survey):
+            queued.add(partition)
+            changed[partition] = (
+                after.epoch if partition in before.joint else before.changed[partition]
+            )
+        elif partition in before.joint:
             copies.update(waves)
         elif _is_urgent(after, partition) or all(copies[wave] < copies_max for wave in waves):
             copies.update(waves)
@@ -68,6 +77,26 @@ def _can_finish_move(
     return old <= told.keys() and all(
         node in told and old.isdisjoint(told[node].failing) for node in placement.targets[partition]
     )
+
+
+def _awaits_chunks(after: Placement, partition: int, survey: Survey) -> bool:
+    """Whether new replicas may lack chunks of a partition's large collections, and it can wait."""
+    before, told = survey.placement, survey.progress_by_node
+    old, new = after.replicas[partition], after.targets[partition]
+    if partition in after.resizing or before.joint.get(partition) == new:
+        return False
+    # Replace a dead node at once if waiting would save no write: the live replicas are a majority
+    # of the new set too, or not even of the old one.
+    live = sources_of(after, partition)
+    if len(live) < len(old) and (
+        len(live) < majority(len(old)) or len({*live} & {*new}) >= majority(len(new))
+    ):
+        return False
+    said = next((told[node] for node in live if node in told), None)
+    if said is None or partition not in said.chunks.held:
+        return False
+    is_current = said.epoch == before.epoch and before.targets.get(partition) == new
+    return not (is_current and partition in said.chunks.sent)
 
 
 def _is_urgent(placement: Placement, partition: int) -> bool:

@@ -13,6 +13,7 @@ from dynamo.node.assembly.foundation import Foundation
 from dynamo.node.assembly.maintenance import Maintenance
 from dynamo.node.context import NodeContext
 from dynamo.node.elasticity import Elasticity
+from dynamo.node.extensions.chunks.ahead_of_moves import ChunksAheadOfMoves
 from dynamo.node.extensions.chunks.answers import ChunkAnswers
 from dynamo.node.extensions.chunks.dumps import DumpedChunks
 from dynamo.node.extensions.collections.forests import KeyForests
@@ -159,6 +160,7 @@ class Assembly(Foundation, ABC):
             self._is_serving,
             self._versions,
         )
+        self._chunks_ahead = ChunksAheadOfMoves(ctx, view, stores.objects, self.chunks)
         self.elasticity = Elasticity(
             ctx,
             view,
@@ -170,6 +172,7 @@ class Assembly(Foundation, ABC):
             self.maintenance.puller,
             self.maintenance.orphans,
             fetch_promises=self.terms.acceptor.fetch,
+            chunk_progress=self._chunks_ahead.progress,
             on_founding=self.upgrade.found,
             planner=planner,
         )
@@ -303,6 +306,7 @@ class Assembly(Foundation, ABC):
             self.links,
             self._senders.epochs,
             *self.elasticity.parts,
+            self._chunks_ahead,
             self.upgrade,
             self._session_search,
             self.forwarded,

@@ -107,7 +107,7 @@ class Maintenance:
         self.scrubber = Scrubber(
             stores.trees, stores.objects, self.pacer, partitions=view.ring.partitions
         )
-        upkeep = ChunkUpkeep(ctx, view, stores.objects, send)
+        upkeep = ChunkUpkeep(ctx, view, stores, send)
         self.scrubber.on_object.append(upkeep.check)
         rounds = ClockRounds(
             ctx,

@@ -21,14 +21,14 @@ from dynamo.node.calls import Send, call_all, committed
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.stores.stores import Stores
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.chunks import ChunksHeld, ReadChunks
 from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet
-from dynamo.storage.chunks.key_chunks import ChunkBatch
+from dynamo.storage.chunks.key_chunks import ChunkBatch, KeyChunks, Pin
 from dynamo.storage.chunks.sweep import MissingChunk, missing_roots, sweep_rows
 from dynamo.storage.engine import Table
-from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import after_prefix, next_storage_key
+from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_key
 
 log = logging.getLogger(__name__)
 
@@ -50,12 +50,11 @@ MISSING_MAX: Final = 4096
 class ChunkUpkeep(Part):
     """The background work on the table of chunks."""
 
-    def __init__(
-        self, ctx: NodeContext, view: ClusterView, objects: ObjectStore, send: Send
-    ) -> None:
+    def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send) -> None:
         self._view = view
-        self._objects = objects
-        self._store = objects.chunks
+        self._objects = stores.objects
+        self._refill = stores.refill
+        self._store = stores.objects.chunks
         self._ask = partial(call_all, send, timeout_s=ctx.config.replica_timeout_s)
         self._pacer = ctx.pacer
         self._clock_s = asyncio.get_running_loop().time
@@ -98,8 +97,9 @@ class ChunkUpkeep(Part):
         if (now_s := self._clock_s()) >= self._checks_at_s:
             self._checks_at_s = now_s + CHECK_S
             for chunks in [*store.busy.values()]:
-                for roots in [roots for roots, pin in chunks.pins.items() if pin.until_s <= now_s]:
-                    chunks.unpin(roots)
+                for roots, pin in [*chunks.pins.items()]:
+                    if pin.until_s <= now_s and not self._is_awaited(chunks, pin):
+                        chunks.unpin(roots)
         slices: list[asyncio.Event] = []
         while store.with_garbage and len(slices) < SLICES_AT_ONCE:
             chunks = store.with_garbage.pop(next(iter(store.with_garbage)))
@@ -108,6 +108,17 @@ class ChunkUpkeep(Part):
             await asyncio.sleep(0)
         for ended in slices:
             await ended.wait()
+
+    def _is_awaited(self, chunks: KeyChunks, pin: Pin) -> bool:
+        """Whether a pin holds the latest or an unfinished copy of a key that has no head here yet.
+
+        It stays for as long as the move or refill that is to bring the head.
+        """
+        placement = self._view.ring.placement
+        if placement is None or (pin.is_complete and pin is not chunks.last_copy):
+            return False
+        targets = placement.targets.get(int.from_bytes(chunks.storage_key[:PARTITION_BYTES]), ())
+        return (self._view.me in targets or not self._refill.is_over) and not chunks.newest_roots()
 
     # -- sweeping --------------------------------------------------------------------------------
 

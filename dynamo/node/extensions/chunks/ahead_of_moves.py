@@ -1,0 +1,176 @@
+"""Copies the chunks of large collections to their new replicas before a quorum depends on these.
+
+A replica refuses a head until it has all chunks, so a joint partition could take no write of such a
+key while it is copied. The partition therefore stays queued (`core/moves/waves.py`) while its first
+old replica sends the chunks in rounds, as Raft catches up a new server. Each round sends what was
+written during the one before, also to new keys. Rounds go on until the partition is joint.
+
+No head is sent, so this is no part of the proof in `core/cluster/placement.py`, and tombstones can
+be collected meanwhile. The receiver keeps the chunks pinned (`upkeep.py`).
+"""
+
+import asyncio
+import logging
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from dynamo.core.chunks.heads import roots_of, whole_bytes
+from dynamo.core.cluster.placement import Replicas
+from dynamo.core.moves.survey import ChunkProgress, sources_of
+from dynamo.errors import DynamoError, StorageError
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Job, Part
+from dynamo.node.sync.copy_budget import PARTITIONS_AT_ONCE
+from dynamo.storage.chunks import key_chunks
+from dynamo.storage.chunks.rows import row_prefix, storage_key_in
+from dynamo.storage.engine import Table
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_key, partition_prefix
+
+log = logging.getLogger(__name__)
+
+ROUND_PAUSE_S: Final = 0.25
+
+SHORT_ROUND_S: Final = 1.0
+"""A client's write can wait for what is left after a round as short as this."""
+
+STEADY_FACTOR: Final = 1.25
+"""If two rounds differ by less, further ones would not bring the new replicas closer."""
+
+FAILED_ROUNDS_MAX: Final = 20
+"""Then the partition becomes joint anyway, where it holds up no other and reports its obstacle."""
+
+_UNIT_KEYS: Final = 16  # looking at this many collections takes the event loop about 1 ms
+
+
+@dataclass(slots=True)
+class _Rounds:
+    """The rounds of one partition. Its new replicas count as caught up until `caught_up_s`."""
+
+    targets: Replicas
+    caught_up_s: float = -math.inf
+    last_s: float = math.inf
+    failures: int = 0
+
+
+class ChunksAheadOfMoves(Part):
+    """Sends the chunks of the queued partitions whose first old replica this node is."""
+
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, objects: ObjectStore, copier: ChunkCopier
+    ) -> None:
+        self._view = view
+        self._objects = objects
+        self._engine = objects.chunks.engine
+        self._copier = copier
+        self._pacer = ctx.pacer
+        self._clock_s = ctx.clock_s
+        self._rounds: dict[int, _Rounds] = {}
+        self._changed = asyncio.Event()
+        view.on_placement.append(self._changed.set)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {f"chunks ahead {number}": self._step for number in range(PARTITIONS_AT_ONCE)}
+
+    def progress(self) -> ChunkProgress:
+        """The partitions with chunks on this node, and those whose new replicas have caught up."""
+        sent = (
+            partition
+            for partition, rounds in self._rounds.items()
+            if self._is_due(partition, rounds.targets)
+            and (self._clock_s() < rounds.caught_up_s or rounds.failures >= FAILED_ROUNDS_MAX)
+        )
+        return ChunkProgress(frozenset(self._partitions_with_chunks()), frozenset(sent))
+
+    def _partitions_with_chunks(self) -> Iterator[int]:
+        start: bytes | None = b"" if self._objects.chunks.exist else None
+        try:
+            while start is not None and (rows := self._engine.keys(Table.CHUNKS, start, None, 1)):
+                prefix = rows[0][:PARTITION_BYTES]
+                yield int.from_bytes(prefix)
+                start = after_prefix(prefix) if prefix >= start else None  # a damaged row key
+        except StorageError as error:
+            log.warning("chunks could not be listed", extra={"reason": str(error)})
+
+    def _is_due(self, partition: int, targets: Replicas) -> bool:
+        view, placement = self._view, self._view.placement
+        return (
+            partition in placement.queued
+            and placement.targets[partition] == targets
+            and sources_of(placement, partition)[:1] == [view.me]
+            and view.reachable.issuperset(targets)
+        )
+
+    async def _step(self) -> None:
+        """Send the next partition's chunks in rounds, for as long as it is queued."""
+        placement = self._view.ring.placement
+        if placement is None or not placement.queued:
+            self._changed.clear()
+            await self._changed.wait()
+            return
+        for partition in self._partitions_with_chunks():
+            targets = placement.targets.get(partition, ())
+            if partition not in self._rounds and self._is_due(partition, targets):
+                rounds = self._rounds[partition] = _Rounds(targets)
+                try:
+                    while self._is_due(partition, targets):
+                        await self._round(partition, rounds)
+                        await asyncio.sleep(ROUND_PAUSE_S)
+                finally:
+                    del self._rounds[partition]
+                return
+        await asyncio.sleep(ROUND_PAUSE_S)
+
+    async def _round(self, partition: int, rounds: _Rounds) -> None:
+        began_s = self._clock_s()
+        try:
+            for storage_key in self._collections(partition):
+                if not self._is_due(partition, rounds.targets):
+                    return
+                await self._send(partition, storage_key, rounds.targets)
+                await self._pacer.admit(1 / _UNIT_KEYS)
+                await asyncio.sleep(0)
+        except DynamoError as error:
+            log.debug("chunks were not sent ahead of a move", extra={"reason": str(error)})
+            rounds.caught_up_s, rounds.failures = -math.inf, rounds.failures + 1
+            return
+        took_s, before_s = self._clock_s() - began_s, rounds.last_s
+        is_steady = max(took_s, before_s) < STEADY_FACTOR * min(took_s, before_s)
+        rounds.caught_up_s, rounds.last_s, rounds.failures = -math.inf, took_s, 0
+        if took_s < SHORT_ROUND_S or is_steady:
+            next_s = max(SHORT_ROUND_S, STEADY_FACTOR * took_s)
+            rounds.caught_up_s = self._clock_s() + ROUND_PAUSE_S + next_s
+
+    def _collections(self, partition: int) -> Iterator[bytes]:
+        """The storage keys that have chunks, with one seek for each."""
+        start: bytes | None = partition_prefix(partition)
+        stop = after_prefix(partition_prefix(partition))
+        while start and (rows := self._engine.scan(Table.CHUNKS, start, stop, 1)):
+            if rows[0][0] < start:  # a damaged row key
+                return
+            if (storage_key := storage_key_in(*rows[0])) is None:
+                start = next_storage_key(rows[0][0])
+            else:
+                yield storage_key
+                start = after_prefix(row_prefix(storage_key))
+
+    async def _send(self, partition: int, storage_key: bytes, targets: Replicas) -> None:
+        """Send a key's chunks to its new replicas, unless one page would hold them."""
+        if (key := self._objects.key_of(storage_key)) is None:
+            return
+        n = len(self._view.primaries(key))
+        old = self._view.placement.replicas[partition][:n]
+        for node in targets[:n]:
+            state = None if node in old else self._objects.get(key)
+            if state and (roots := roots_of(state)) and self._exceeds_page(storage_key, state):
+                await self._copier.supply(node, key, roots)
+
+    def _exceeds_page(self, storage_key: bytes, state: bytes) -> bool:
+        if whole_bytes(state) > self._copier.page_bytes_max:
+            return True
+        prefix, most = row_prefix(storage_key), key_chunks.SLICE_CHUNKS
+        return len(self._engine.keys(Table.CHUNKS, prefix, after_prefix(prefix), most + 1)) > most
