@@ -231,7 +231,7 @@ class Assembly(Foundation, ABC):
             reader,
             Updater(ctx, view, time, replica, modes, terms, forests, self.script_runner.run),
             writer,
-            UpdateWriter(ctx, writer, forests, self._space),
+            UpdateWriter(ctx, writer, forests, chunks, self._space),
         )
         self.coordinator = DataTypeCoordinator(
             ctx, view, time, modes, batcher, writer, puts, updates, observers

@@ -202,6 +202,9 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
             return FallbackReason.CONTEXT
         if self._update_writer.space.may_lack(request.encoded, request.write):
             return FallbackReason.DISK
+        route = request.attempt.route
+        if route and route.preference.newcomers and self._update_writer.unsupplied(request, route):
+            return FallbackReason.CHUNKS
         try:
             settles = not request.mode.is_stamped and self._updater.may_settle(request)
         except CodecError:  # the slow path raises this error again

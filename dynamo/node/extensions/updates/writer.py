@@ -4,19 +4,23 @@ A put needs no such retry. It keeps or drops the heads of the own copy and adds 
 no chunk (`KeyChunks.batch_for_head`).
 """
 
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Container, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from dynamo.core.chunks.forest import Unfinished
 from dynamo.core.chunks.heads import content_bytes, roots_in, roots_of
+from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import decode_siblings, encode_siblings
-from dynamo.core.datatypes.operations import adds_no_data
+from dynamo.core.datatypes.operations import Delete, adds_no_data
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Siblings
 from dynamo.core.tally import QuorumVerdict, Tally
-from dynamo.errors import ChunksMissing, DeadlineExceeded, DynamoError, OutOfSpace
+from dynamo.errors import ChunksMissing, DeadlineExceeded, DynamoError, NoRoom, OutOfSpace
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.chunks.copier import QUICK_S, ChunkCopier
 from dynamo.node.extensions.collections.forests import KeyForests
 from dynamo.node.extensions.space.quorum_space import QuorumSpace
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
@@ -29,23 +33,34 @@ _SWAPPED_BYTES_MAX: Final = 2**16
 
 _TOMBSTONE_BYTES: Final = 2**12
 
+_SUPPLIED_MAX: Final = 2**12
+
 
 class UpdateWriter:
     """Writes the updates that have read their keys."""
 
     def __init__(
-        self, ctx: NodeContext, writer: Writer, forests: KeyForests, space: QuorumSpace
+        self,
+        ctx: NodeContext,
+        writer: Writer,
+        forests: KeyForests,
+        copier: ChunkCopier,
+        space: QuorumSpace,
     ) -> None:
         self.space = space
         self._ctx = ctx
         self._writer = writer
         self._forests = forests
+        self._copier = copier
+        # Epoch, new replica and key, for the chunks that such a replica was seen to have.
+        self._supplied: set[tuple[int, NodeId, bytes]] = set()
 
     async def store(self, request: AnyUpdateRequest) -> None:
         """Apply and send an update unless a batch has, and wait for its quorum."""
         attempt, is_detached = request.attempt, False
         while not isinstance(request.phase, Writing):
             until_s = min(request.deadline_s, attempt.sends_until_s)
+            await self._supply_newcomers(request, until_s)
             if self.space.may_lack(request.encoded, request.write):
                 spaces = await self.space.ask(request.encoded)
                 attempt.check_space = partial(self._check_space, request, spaces)
@@ -61,6 +76,42 @@ class UpdateWriter:
             finally:
                 attempt.check_space = None  # breaks a reference cycle
         await self._until_met(request)
+
+    def unsupplied(self, request: AnyUpdateRequest, route: Route) -> list[NodeId]:
+        """The new replicas that may lack a key's chunks, if the write needs any of them."""
+        if not (route.preference.newcomers and roots_in(request.state)):
+            return []
+        if all(type(one) is Delete for one in request.change.operations):
+            return []
+        nodes = [
+            node
+            for node in route.preference.newcomers
+            if (node, None) in route.slots
+            and (route.epoch, node, request.encoded) not in self._supplied
+        ]
+        return [] if _can_spare(request, route, nodes) else nodes
+
+    async def _supply_newcomers(self, request: AnyUpdateRequest, until_s: float) -> None:
+        """Wait until a quorum has the chunks, so that the update is refused before it has effect.
+
+        They were usually sent ahead (`chunks/ahead_of_moves.py`), and this takes one round trip.
+        """
+        key, route = request.encoded, self._writer.route_of(request)
+        left, clock_s = deque(self.unsupplied(request, route)), self._ctx.loop.time
+        while left and self.unsupplied(request, route):
+            node, turn_s = left.popleft(), min(until_s, clock_s() + QUICK_S)
+            try:
+                with suppress(NoRoom):  # `_check_space` decides, since a removal needs no space
+                    await self._copier.supply(node, key, roots_in(request.state), turn_s)
+            except DynamoError as error:
+                if turn_s <= clock_s() < until_s:
+                    left.append(node)
+                elif not left:
+                    raise ChunksMissing(str(error)) from error
+            else:
+                if len(self._supplied) >= _SUPPLIED_MAX:
+                    self._supplied.clear()
+                self._supplied.add((route.epoch, node, key))
 
     def _check_space(
         self,
@@ -112,7 +163,7 @@ class UpdateWriter:
             return False
         if request.dumped is not None:
             roots = sorted({*roots, *roots_of(request.dumped.state)})
-        can_spare = self._can_spare_own_copy(request)
+        can_spare = _can_spare(request, self._writer.route_of(request), [self._ctx.me])
         try:
             return not await forests.catch_up(key, roots, obstacle, until_s, can_spare=can_spare)
         except ChunksMissing:  # the chunks may belong to a detached write that no node has stored
@@ -130,14 +181,12 @@ class UpdateWriter:
         await self._until_met(request)
         attempt.replicated_version = attempt.write_condition, found.clock()
 
-    def _can_spare_own_copy(self, request: AnyUpdateRequest) -> bool:
-        """Whether the other reachable primaries can meet a write's quorum without this node."""
-        route = self._writer.route_of(request)
-        others = [
-            slot for slot in route.slots if slot.node != self._ctx.me and not slot.stands_in_for
-        ]
-        tally = Tally(request.write, others, route.preference.sets, route.preference.machines)
-        return tally.verdict is not QuorumVerdict.LOST
+
+def _can_spare(request: AnyUpdateRequest, route: Route, nodes: Container[NodeId]) -> bool:
+    """Whether the other reachable primaries can meet a write's quorum without these nodes."""
+    others = [slot for slot in route.slots if slot.node not in nodes and not slot.stands_in_for]
+    tally = Tally(request.write, others, route.preference.sets, route.preference.machines)
+    return tally.verdict is not QuorumVerdict.LOST
 
 
 def _is_removal(request: AnyUpdateRequest, before: Siblings, after: Siblings) -> bool:
