@@ -9,6 +9,7 @@ takes no write of a key until it has caught up with it. Any long copy pauses for
 
 import asyncio
 import math
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -36,6 +37,9 @@ _T = TypeVar("_T")
 
 SHORT_PAGES: Final = 8
 """A copy of more pages counts as long. Catching up on a few writes takes one per trie level."""
+
+HELD_CHUNKS_MAX: Final = 128
+"""A read holds the chunks that it fetched last, since large ones evict others from the cache."""
 
 QUICK_S: Final = 0.25
 PAUSE_S_MAX: Final = 0.01
@@ -252,6 +256,7 @@ class ChunkCopier(Part):
         """
         keep(self.store.of(key), roots, PIN_S_MIN)
         sources, misses = self.sources(key), 0
+        held = deque[tuple[ChunkId, bytes]](maxlen=HELD_CHUNKS_MAX)
         while True:
             try:
                 return work()
@@ -260,6 +265,9 @@ class ChunkCopier(Part):
                     raise
             misses += 1
             await self._read_ahead(key, roots, ids, sources, misses)
+            held += [(one, data) for one in ids if (data := self.store.cache.get(one))]
+            for chunk_id, data in held:
+                self.store.cache.put(chunk_id, data)
 
     async def _read_ahead(
         self, key: bytes, roots: Roots, ids: Sequence[ChunkId], sources: list[NodeId], misses: int

@@ -83,8 +83,11 @@ class _QueryRun:
         content = self._content
         while content is not None and is_chunked(content.root) and self._waiting:
             if (query := self._waiting[-1]).kind in (None, content.kind):
+                # A query that has missed a chunk goes on at once, or that could be evicted again.
+                if self._selector is None and self.forest.is_slice_over:
+                    return None
                 one = self._selector = self._selector or Selector(content.root, content.kind, query)
-                if self.forest.is_slice_over or not one.advance(pauses=True):
+                if not one.advance(pauses=True):
                     return None
                 self._answers[query], self._selector = one.selected, None
                 self._size_bytes += 0 if one.selected.is_too_large else one.size_bytes
