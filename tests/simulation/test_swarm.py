@@ -61,10 +61,7 @@ FEW_SEEDS = (0, 1, pytest.param(2, marks=pytest.mark.slow))
 FRESH_CPU_S = 300.0
 
 SHORT_SEEDS = (1136, 1816, 2393, 2917, 3474, 1197, 4885, 4689, 70003, 3068, 3237, 5152)
-"""Quick ones that have come upon most of `SOMETIMES` together. Others follow if they miss any.
-
-None draws what leads to the faults of `test_known_faults.py`.
-"""
+"""Quick ones that have come upon most of `SOMETIMES` together. Others follow if they miss any."""
 
 FURTHER_SEEDS_MAX = 100
 """Troubles apart, the rarest of these happens in one seed of eight."""
@@ -96,6 +93,22 @@ def pytest_generate_tests(metafunc):
 
 def test_nothing_acknowledged_is_lost_and_nothing_deleted_returns(swarm_seed):
     check_holds(swarm_seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(3, id="the last pop of a long pipeline"),
+        pytest.param(42, id="a large key is written while it moves"),
+        pytest.param(201, id="RENAME beside writes"),
+        pytest.param(290, id="a restore meets another list"),
+        pytest.param(194, id="a restore meets a key that was written after a flush"),
+    ],
+)
+def test_the_rules_hold_where_features_share_keys(seed):
+    result = run(seed, only="keys")
+    assert not result.violations, str(result)
 
 
 @pytest.mark.slow

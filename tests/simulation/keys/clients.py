@@ -32,6 +32,9 @@ COMMANDS_MAX = 40
 FILLS, FILL_MEMBERS, FILL_MEMBER_BYTES = 40, 4, 20_000
 """What a large key begins with. One command fits into the smallest cache that a seed draws."""
 
+_RESTORE_MET_A_FLUSH = "a bucket was flushed meanwhile: restore the page again"
+"""The answer in a healthy cluster too: a page is not restored again behind a flush."""
+
 
 class KeyClients(FeatureClients):
     """They send bursts of commands for one key through several nodes.
@@ -147,7 +150,7 @@ class KeyClients(FeatureClients):
         options = self.plan.options
         if 2 * options.commit_s[1] < options.settings.replica_timeout_s:  # or no disk keeps up
             self.world.service.note(one.family, one.node, began_s, error)
-        if not error:
+        if not error or error.endswith(_RESTORE_MET_A_FLUSH):
             return
         if self.plan.is_faultless and self._is_punctual and self._was_ready(one.node, began_s):
             self.broken("planned", one.node, f"{one}: {error}")

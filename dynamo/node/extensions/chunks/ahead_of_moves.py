@@ -25,6 +25,7 @@ from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.sync.copy_budget import PARTITIONS_AT_ONCE
+from dynamo.rpc.messages.chunks import Pace
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.rows import row_prefix, storage_key_in
 from dynamo.storage.engine import Table
@@ -131,7 +132,7 @@ class ChunksAheadOfMoves(Part):
             for storage_key in self._collections(partition):
                 if not self._is_due(partition, rounds.targets):
                     return
-                await self._send(partition, storage_key, rounds.targets)
+                await self._send(partition, storage_key, rounds)
                 await self._pacer.admit(1 / _UNIT_KEYS)
                 await asyncio.sleep(0)
         except DynamoError as error:
@@ -158,16 +159,18 @@ class ChunksAheadOfMoves(Part):
                 yield storage_key
                 start = after_prefix(row_prefix(storage_key))
 
-    async def _send(self, partition: int, storage_key: bytes, targets: Replicas) -> None:
+    async def _send(self, partition: int, storage_key: bytes, rounds: _Rounds) -> None:
         """Send a key's chunks to its new replicas, unless one page would hold them."""
         if (key := self._objects.key_of(storage_key)) is None:
             return
         n = len(self._view.primaries(key))
         old = self._view.placement.replicas[partition][:n]
-        for node in targets[:n]:
+        # Only the first round is paced. The others must keep up with the clients' writes.
+        pace = Pace.MOVE if rounds.last_s == math.inf else Pace.NONE
+        for node in rounds.targets[:n]:
             state = None if node in old else self._objects.get(key)
             if state and (roots := roots_of(state)) and self._exceeds_page(storage_key, state):
-                await self._copier.supply(node, key, roots)
+                await self._copier.supply(node, key, roots, pace=pace)
 
     def _exceeds_page(self, storage_key: bytes, state: bytes) -> bool:
         if whole_bytes(state) > self._copier.page_bytes_max:

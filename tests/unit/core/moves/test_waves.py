@@ -11,6 +11,7 @@ from dynamo.core.moves import transitions
 from dynamo.core.moves.changes import Changes, planned_placement
 from dynamo.core.moves.due import due_placement
 from dynamo.core.moves.report import status_of
+from dynamo.core.moves.survey import ChunkProgress
 from dynamo.core.moves.waves import WAVE_COPIES_MIN, in_waves
 from tests.unit.core.moves.clusters import COPY_BYTES, N_IS_3, TYPE, born, seats, surveyed
 
@@ -109,3 +110,29 @@ def test_giving_up_changes_the_stage_only_of_partitions_that_had_begun():
     after = transitions.abort_moves(placement)
     assert (after.targets, after.queued) == ({}, frozenset())
     assert {p for p in range(64) if after.changed[p] == after.epoch} == placement.joint.keys()
+
+
+def with_chunks(placement, sent=(), **said):
+    """All members hold chunks in all partitions."""
+    chunks = ChunkProgress(frozenset(range(len(placement.replicas))), frozenset(sent))
+    return {node: {"chunks": chunks, **said} for node in placement.members}
+
+
+def test_a_partition_stays_queued_until_its_new_replicas_have_its_chunks():
+    before = born(3)
+    after = transitions.begin_rebalance(before, seats(4))
+    begun = in_waves(after, surveyed(before, **with_chunks(before, sent=after.targets)), 10**12)
+    assert begun.targets
+    assert not begun.joint
+    assert begun.changed == before.changed
+    sent = [max(begun.targets)]
+    assert following(begun, **with_chunks(begun)) is None
+    assert following(begun, **with_chunks(begun, sent, epoch=before.epoch)) is None
+    assert [*following(begun, may_switch_some=False, **with_chunks(begun, sent)).joint] == sent
+
+
+def test_a_lost_replica_waits_for_no_chunks():
+    before = born(4)
+    after = following(before, removed=["n4"], **with_chunks(before))
+    lost = {p for p, nodes in enumerate(before.replicas) if "n4" in nodes}
+    assert lost <= after.joint.keys()
