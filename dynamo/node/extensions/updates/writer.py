@@ -60,7 +60,8 @@ class UpdateWriter:
         attempt, is_detached = request.attempt, False
         while not isinstance(request.phase, Writing):
             until_s = min(request.deadline_s, attempt.sends_until_s)
-            await self._supply_newcomers(request, until_s)
+            if roots_in(request.state):
+                await self._supply_newcomers(request, until_s)
             if self.space.may_lack(request.encoded, request.write):
                 spaces = await self.space.ask(request.encoded)
                 attempt.check_space = partial(self._check_space, request, spaces)
