@@ -62,16 +62,21 @@ class FromFile(Experiment):
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         file, steps, load = self.file, _steps(self.file), self.file.load
-        splits = [fault for fault in map(file.spec, file.faults) if fault.verb == "split"]
+        specs = [file.spec(timed) for timed in file.faults]
+        splits = [fault for fault in specs if fault.verb == "split"]
         sides = dict(zip(ascii_uppercase, splits[0].groups, strict=False)) if splits else {}
         sides = sides or {"all": file.names}
-        clients, kind = [client.name for client in crew(sides)], CutKind(preferred(cuts))
+        # An application's clients would fail over; the lab's do not, so they avoid such nodes.
+        down = {node for fault in specs if fault.verb in ("kill", "pause") for node in fault.nodes}
+        clients = crew({side: [n for n in of if n not in down] or of for side, of in sides.items()})
+        names, kind = [client.name for client in clients], CutKind(preferred(cuts))
         modes = [quorum.mode for quorum in file.quorums]
         plan = TrialPlan(
             name="faults",
-            title="; ".join(str(file.spec(timed)) for timed in file.faults),
+            title="; ".join(map(str, specs)),
             nodes=file.names,
             sides=sides,
+            clients=clients,
             load=in_each(
                 modes, Registers, load.rate_hz, keys=load.keys, read_fraction=load.read_fraction
             ),
@@ -79,7 +84,7 @@ class FromFile(Experiment):
                 Scheduled(fault=plan, at_s=at_s, lasts_s=lasts_s, once_known=len(steps) == 1)
                 for (at_s, lasts_s), faults in steps.items()
                 for fault in faults
-                for plan in fault.plans(file.names, clients, kind)
+                for plan in fault.plans(file.names, names, kind)
             ],
         )
         return (plan,)

@@ -111,6 +111,7 @@ def test_a_reset_leaves_nothing_of_a_test_so_that_it_can_run_again(dynamo_cluste
     use()
 
 
+@pytest.mark.thorough
 async def test_the_class_serves_without_pytest_and_refuses_what_has_no_effect():
     cluster = BreakableCluster(1)
     with pytest.raises(SettingError, match="inside `with`"):

@@ -49,6 +49,14 @@ def test_nodes_that_are_killed_together_restart_together(read):
     assert [each.fault for each in faults] == [Killed(nodes=("n1", "n2")), Paused(node="n3")]
 
 
+def test_clients_avoid_dead_nodes_unless_their_side_has_no_other(read):
+    plan = plan_of(read(f'{TEMPLATE}[[faults]]\nfault = "kill n1,n2,n3"'))
+    assert {(one.side, one.nodes) for one in plan.clients} == {
+        ("A", ("n1", "n2")),
+        ("B", ("n4", "n5")),
+    }
+
+
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_a_file_from_windows_gives_the_same_plan(read, encoding):
     assert plan_of(read(TEMPLATE.replace("\n", "\r\n"), encoding)) == plan_of(read(TEMPLATE))

@@ -1,0 +1,57 @@
+"""A user's experiment file is run, judged, reported and replayed."""
+
+import re
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from chaos.cli import main
+from chaos.model.recording import load
+
+ROOT = Path(__file__).parents[2]
+
+STALE_IN_A_SPLIT = """
+load = { rate_hz = 15, keys = 2 }
+faults = [{ fault = "split n1,n2", lasts_s = 2 }]
+quorums = [
+  { r = 2, w = 2, expect = { stale_max = 0, refused_max = 0 } },
+  { r = 2, w = 2, sloppy = false, expect = { stale_max = 0, refused_min = 5 } },
+]
+"""
+
+
+@pytest.fixture(autouse=True)
+def in_own_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def typed(line, status):
+    done = CliRunner().invoke(main, line.split())
+    assert done.exit_code == status, done.output
+    return " ".join(done.output.split())
+
+
+def test_only_the_wrong_expectation_fails_and_the_run_outlives_its_file(monkeypatch):
+    Path("quick.toml").write_text(STALE_IN_A_SPLIT)
+    said = typed("run quick.toml --simulated --seed 1", status=1)
+    assert re.findall("✘ (with .*?%)", said) == ["with sloppy 2/2, at most 0 %"]
+    assert "Broken: “with sloppy 2/2, at most 0 % of reads are stale”." in said
+    Path("quick.toml").unlink()
+    [first] = Path("chaos-runs").iterdir()
+    first = first.rename("kept")
+    monkeypatch.setattr("chaos.run.batch.missing", lambda: ["matplotlib"])  # pictures take seconds
+    typed("report kept", status=1)
+    typed("replay kept", status=1)
+    [second] = Path("chaos-runs").iterdir()
+    assert load(second).trials[0].operations == load(first).trials[0].operations
+
+
+@pytest.mark.thorough
+@pytest.mark.chaos
+def test_the_template_and_the_example_of_the_manual_pass_on_real_nodes():
+    typed("new mine.toml", status=0)
+    typed("run mine.toml", status=0)
+    page = (ROOT / "docs/learn/your-experiments.md").read_text()
+    Path("mine.toml").write_text(re.search("```toml\n(.*?)```", page, re.S)[1])
+    typed("run mine.toml", status=0)
