@@ -24,8 +24,10 @@ Usage: {name} COMMAND [ARGS]...
     {name} doctor
     {name} run half-split
 
-  This works without them, and prints the CAP map as a table:
+  These work without them; the first prints the CAP map as a table:
     {name} matrix --simulated --fault split
+    {name} new
+    {name} exec -- COMMAND
 """
 
 

@@ -71,7 +71,7 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     try:
         faults = [FaultSpec.parse(one).among(names) for one in words]
     except SettingError as error:
-        hint = "".join(f"; quote all its words: '{one} n1'" for one in words[:1] if " " not in one)
+        hint = "" if all(" " in one for one in words) else "; put its words in quotes"
         raise click.BadParameter(f"{error}{hint}", param_hint="--fault") from None
     if shutil.which(command[0]) is None:
         _say(f"there is no program {command[0]!r}; for a line of the shell, use sh -c '...'")

@@ -33,6 +33,8 @@ async def test_no_process_outlives_the_demo(tmp_path_factory, number):
     elsewhere = tmp_path_factory.mktemp("elsewhere")
     async with demo("--data-dir", elsewhere) as running:
         await running.says("Ctrl-C", within_s=240)
+        if number is signal.SIGINT:
+            assert "2.5 s behind" in await typed("demo clock n2 -2.5")
         await typed("demo pause n2")
         await typed("demo cut n1 n3")
         await typed("put carts ann milk -w 1 --node n3")
