@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from random import Random
-from typing import Final, Self, TypedDict, cast
+from typing import Final, Self, cast
 
 import msgspec
 
@@ -25,7 +25,7 @@ from chaos.model.values import Named, text_of
 from dynamo.client.buckets import BucketClient, OnReceipt
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused, Unavailable
-from dynamo.client.options import PutOptions, UpdateOptions
+from dynamo.client.options import PutOptions, ReadOptions, UpdateOptions
 from dynamo.client.sessions import Session
 from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
@@ -278,8 +278,9 @@ class LabClient:
         door = self._bucket(node, mode, bucket, on_receipt)
         if mode.conflicts.is_datatype:
             return await self._merged(asked, door, mode)
-        work = door.get(key, session=self._session(mode, bucket), **_to_read(mode))
-        return await self._shown(asked, work)
+        options = _to_read(mode)
+        options["session"] = self._session(mode, bucket)
+        return await self._shown(asked, door.get(key, **options))
 
     async def add(
         self,
@@ -312,7 +313,7 @@ class LabClient:
             note=note,
         )
         door = self._bucket(node, mode, bucket)
-        how = UpdateOptions(**_to_write(mode))
+        how = cast("UpdateOptions", _to_write(mode))
         if mode.conflicts is Conflicts.SET:
             return await self._done(asked, door.set(key).add(name, **how))
         if ttl_s is None:
@@ -380,7 +381,8 @@ class LabClient:
         )
         context = _context(based_on)
         door = self._bucket(node, mode, bucket, on_receipt)
-        options = PutOptions(ttl_s=ttl_s, session=self._session(mode, bucket), **_to_write(mode))
+        options = _to_write(mode)
+        options["ttl_s"], options["session"] = ttl_s, self._session(mode, bucket)
         if returning:
             shows = door.put_returning(
                 key, value, context=context, if_none_match=if_none_match, **options
@@ -428,8 +430,11 @@ class LabClient:
             context=based_on.context,
             r=mode.r,
             pr=mode.pr or None,
+            w=mode.w,
+            dw=mode.w,
+            pw=mode.pw or None,
+            sloppy_quorum=mode.sloppy,
             session=self._session(mode, bucket),
-            **_to_write(mode),
         )
         return await self._done(asked, work)
 
@@ -448,7 +453,7 @@ class LabClient:
             intended_s=None,
             note=TOUCH,
         )
-        how = UpdateOptions(r=mode.r, pr=mode.pr or None, ttl_s=ttl_s, **_to_write(mode))
+        how = cast("UpdateOptions", {**_to_read(mode), **_to_write(mode), "ttl_s": ttl_s})
         try:
             is_there = await self._bucket(node, mode, bucket).touch(key, **how)
         except DynamoError as error:
@@ -543,26 +548,13 @@ class LabClient:
         return Reply(index=asked.index, outcome=outcome)
 
 
-class _ToRead(TypedDict):
-    r: int
-    pr: int | None
-    sloppy_quorum: bool
+def _to_read(mode: Mode) -> ReadOptions:
+    return {"r": mode.r, "pr": mode.pr or None, "sloppy_quorum": mode.sloppy}
 
 
-class _ToWrite(TypedDict):
-    w: int
-    dw: int
-    pw: int | None
-    sloppy_quorum: bool
-
-
-def _to_read(mode: Mode) -> _ToRead:
-    return _ToRead(r=mode.r, pr=mode.pr or None, sloppy_quorum=mode.sloppy)
-
-
-def _to_write(mode: Mode) -> _ToWrite:
+def _to_write(mode: Mode) -> PutOptions:
     # Without `dw` the bucket's own holds, a quorum however small `w` is.
-    return _ToWrite(w=mode.w, dw=mode.w, pw=mode.pw or None, sloppy_quorum=mode.sloppy)
+    return {"w": mode.w, "dw": mode.w, "pw": mode.pw or None, "sloppy_quorum": mode.sloppy}
 
 
 def _context(reply: Reply | None) -> Context | None:

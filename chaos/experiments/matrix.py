@@ -1,10 +1,11 @@
 """M: every mode under every fault, for the CAP map.
 
-Unanswered requests and stale reads are counted on registers. Losses are counted on sets, because a
-client that overwrites a register means to. The linearizable Redis database has strings and counters
-in their place.
+Unanswered requests and stale reads are counted on registers, once for each quorum: the handling of
+conflicts does not change them. Losses are counted on sets, because a client that overwrites a
+register means to. The linearizable Redis database has strings and counters in their place.
 """
 
+import dataclasses
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
@@ -106,12 +107,13 @@ def _load(size: _Size, seed: int) -> tuple[Flow, ...]:
     def flows(
         modes: Sequence[Mode], workload: type[Workload], keys: int, draws: str, **options: object
     ) -> tuple[Flow, ...]:
-        rate_hz, alike = _KEY_RATE_HZ * keys, f"{seed} {draws}"
-        return in_each(modes, workload, rate_hz, at_random=True, seed=alike, keys=keys, **options)
+        made = in_each(modes, workload, _KEY_RATE_HZ * keys, at_random=True, keys=keys, **options)
+        return tuple(dataclasses.replace(flow, seed=f"{seed} {draws}") for flow in made)
 
+    with_siblings = [mode for mode in MODES if mode.conflicts is Conflicts.SIBLINGS]
     ordered = partial(flows, [LINEARIZABLE] if has_redis() else [], NumberCommands)
     return (
-        *flows(MODES, Registers, size.registers, REGISTERS, name=REGISTERS),
+        *flows(with_siblings, Registers, size.registers, REGISTERS, name=REGISTERS),
         *flows(MODES, SetAdd, size.sets, SETS, name=SETS),
         *ordered(size.registers, REGISTERS, name=STRINGS, database=0, verbs=_PLAIN),
         *ordered(size.sets, SETS, name=COUNTERS, database=1, verbs=_ADDING),
@@ -132,25 +134,22 @@ def costs(trial: Trial, fault: str) -> Iterator[CapDot]:
     checks = read_checks(trial.operations, trial.head.modes, alike=True)
     is_stale = {read.operation: read.is_stale for read in checks}
     for mode in trial.head.modes:
-        name = mode.name
-        if asked := [op for op in registers if op.mode == name]:
-            added = list(_additions(trial, mode))
-            unavailable, lost = (
-                share_of((op.key, not op.is_answered) for op in asked),
-                share_of(added),
-            )
-            stale = share_of((op.key, is_stale[op.index]) for op in asked if op.index in is_stale)
+        name, added = mode.name, list(_additions(trial, mode))
+        lost, asked = share_of(added), [op for op in registers if op.mode == name]
+        unavailable = share_of((op.key, not op.is_answered) for op in asked)
+        stale = share_of((op.key, is_stale[op.index]) for op in asked if op.index in is_stale)
+        if asked or added:
             yield CapDot(
                 mode=name,
                 fault=fault,
-                unavailable=unavailable.percent,
-                stale=stale.percent,
+                unavailable=unavailable.percent if asked else None,
+                stale=stale.percent if asked else None,
                 lost=lost.percent,
                 requests=len(asked),
                 keys=len({op.key for op in asked}),
                 additions=len(added),
-                unavailable_interval=unavailable.interval,
-                stale_interval=_interval(stale, is_promised=mode.overlaps),
+                unavailable_interval=unavailable.interval if asked else None,
+                stale_interval=_interval(stale, is_promised=mode.overlaps) if asked else None,
                 lost_interval=_interval(lost, is_promised=mode.conflicts is not Conflicts.LWW),
             )
 

@@ -185,8 +185,8 @@ class CapDot(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         fault: its name; "none" for the quiet cluster.
-        unavailable: percent of requests without an answer.
-        stale: percent of reads that missed an acknowledged write.
+        unavailable: percent of requests without an answer; None if the mode only had additions.
+        stale: percent of reads that missed an acknowledged write; likewise.
         lost: percent of acknowledged writes that were lost.
         requests: those of which `unavailable` speaks, for so many `keys`.
         additions: the acknowledged writes of which `lost` speaks.
@@ -195,8 +195,8 @@ class CapDot(msgspec.Struct, frozen=True, kw_only=True):
 
     mode: str
     fault: str
-    unavailable: float
-    stale: float
+    unavailable: float | None
+    stale: float | None
     lost: float
     requests: int = 0
     keys: int = 0

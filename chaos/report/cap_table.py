@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from chaos.checkers.uncertainty import CONFIDENCE_PERCENT
 from chaos.model.findings import CapDot, Interval, Table
 from chaos.model.modes import LINEARIZABLE_NAME
-from chaos.report.words import number
+from chaos.report.words import NOTHING, number
 
 QUIET: Final = "none"
 """The fault of the trial in which nothing was broken."""
@@ -21,9 +21,9 @@ LWW: Final = " lww"
 
 
 class Column(NamedTuple):
-    """A cost; `of` gives the percent."""
+    """A cost; `of` gives the percent, or None if it was not measured."""
 
-    of: Callable[[CapDot], float]
+    of: Callable[[CapDot], float | None]
     interval_of: Callable[[CapDot], Interval | None]
     name: str
     heading: str
@@ -51,7 +51,7 @@ COLUMNS: Final = (
     Column(
         lambda dot: dot.lost,
         lambda dot: dot.lost_interval,
-        "lost additions",
+        "lost",
         "Acknowledged additions lost",
         "missing from a set or counter in the end",
         "lost the most acknowledged additions",
@@ -74,25 +74,25 @@ def quorums(dots: Sequence[CapDot]) -> list[str]:
 
     def costs(quorum: str) -> tuple[int, float]:
         own = [dot for dot in dots if quorum_of(dot) == quorum]
-        unavailable = sum(dot.unavailable for dot in own) / len(own)
-        return -round(unavailable), sum(dot.stale for dot in own)
+        unavailable = [dot.unavailable for dot in own if dot.unavailable is not None]
+        return -round(fmean(unavailable or [0])), sum(dot.stale or 0 for dot in own)
 
     return sorted(dict.fromkeys(map(quorum_of, dots)), key=costs)
 
 
-def rounded(percent: float) -> str:
+def rounded(percent: float | None) -> str:
     """Whole percents, unless that would show a small cost as none."""
-    return number(percent if percent < 1 else round(percent), "%")
+    return number(percent if percent is None or percent < 1 else round(percent), "%")
 
 
 def in_words(dots: Sequence[CapDot]) -> str:
     """The worst of each column, and whether siblings lost anything."""
     said = []
     for column in COLUMNS:
-        worst = max(dots, key=column.of, default=None)
-        if worst and column.of(worst):
-            share = rounded(column.of(worst))
-            said.append(f"{worst.mode} {column.said}: {share} (fault: {worst.fault}).")
+        costs = [column.of(dot) or 0.0 for dot in dots]
+        if most := max(costs, default=0.0):
+            worst = dots[costs.index(most)]
+            said.append(f"{worst.mode} {column.said}: {rounded(most)} (fault: {worst.fault}).")
     with_siblings = (d for d in dots if not d.mode.endswith(LWW) and d.mode != LINEARIZABLE_NAME)
     if not any(dot.lost for dot in with_siblings):
         said.append("Choices that keep siblings lost nothing.")
@@ -101,8 +101,12 @@ def in_words(dots: Sequence[CapDot]) -> str:
 
 def sample_in_words(dots: Sequence[CapDot]) -> str:
     """What the figures of a row rest on."""
-    keys, requests = (round(fmean(getattr(dot, n) for dot in dots)) for n in ("keys", "requests"))
-    return f"All rows got the same requests: about {requests:,} for {keys} keys, and additions."
+    asked = [dot for dot in dots if dot.requests] or dots
+    keys, requests = fmean(dot.keys for dot in asked), fmean(dot.requests for dot in asked)
+    return (
+        f"All rows got the same load: about {requests:,.0f} reads and writes of {keys:.0f} keys,"
+        " and additions to sets."
+    )
 
 
 def figure_of(dot: CapDot, column: Column) -> str:
@@ -113,28 +117,36 @@ def figure_of(dot: CapDot, column: Column) -> str:
 
 def cells_of(dot: CapDot) -> dict[str, str]:
     """Each cost with its interval, such as `45 % (36-54)`."""
+    return {column.name: _cell(dot, column) for column in COLUMNS}
 
-    def cell(column: Column) -> str:
-        interval = column.interval_of(dot)
-        bounds = f" ({floor(interval[0])}-{ceil(interval[1])})" if interval else ""
-        return figure_of(dot, column) + bounds
 
-    return {column.name: cell(column) for column in COLUMNS}
+def _cell(dot: CapDot | None, column: Column) -> str:
+    if dot is None:
+        return NOTHING
+    interval = column.interval_of(dot)
+    bounds = f" ({floor(interval[0])}-{ceil(interval[1])})" if interval else ""
+    return figure_of(dot, column) + bounds
 
 
 def tables_of(dots: Sequence[CapDot]) -> list[Table]:
-    """A table for each fault, with the rows in the order of the picture."""
+    """A table for each fault, with the rows of the picture."""
     shown = under_faults(dots)
-    order = quorums(shown)
-    shown.sort(key=lambda dot: order.index(quorum_of(dot)))
-    return [
-        Table.of(
-            f"The CAP map: {fault}",
-            f"{sample_in_words(own)} In brackets is the {CONFIDENCE_PERCENT} % interval, for other"
-            " keys and requests; a 0 without one is promised, and checked. With lww the last write"
-            " wins; the other quorums keep siblings.",
-            ({"R/W": dot.mode} | cells_of(dot) for dot in own),
-        )
-        for fault in dict.fromkeys(dot.fault for dot in under_faults(dots))
-        for own in [[dot for dot in shown if dot.fault == fault]]
-    ]
+    faults = dict.fromkeys(dot.fault for dot in shown)
+    return [_table([dot for dot in shown if dot.fault == one], quorums(shown)) for one in faults]
+
+
+def _table(dots: Sequence[CapDot], rows: Sequence[str]) -> Table:
+    by_mode = {dot.mode: dot for dot in dots}
+
+    def row(quorum: str) -> dict[str, str]:
+        own, last = by_mode.get(quorum), by_mode.get(quorum + LWW)
+        cells = {column.name: _cell(own, column) for column in COLUMNS}
+        return {"R/W": quorum, **cells, "with lww": _cell(last, COLUMNS[-1])}
+
+    return Table.of(
+        f"The CAP map: {dots[0].fault}",
+        "Lost are acknowledged additions to sets: with siblings, and if the last write wins (lww)."
+        f" In brackets is the {CONFIDENCE_PERCENT} % interval, for other keys and requests. A 0"
+        f" without one is a promise, which the run checks. {sample_in_words(dots)}",
+        map(row, rows),
+    )

@@ -74,6 +74,7 @@ Point = tuple[float, float]
 WIDTH_IN = 10.6
 LEFT_IN = 1.15
 RIGHT_IN = 2.05
+_LETTER_IN = 0.08
 _TITLE_IN = 0.30
 _FOOT_IN = 0.48
 _KEY_LINE_PT = 12.8
@@ -170,14 +171,16 @@ def stacked(
     from_s: float,
     until_s: float,
     label: str = "seconds since the trial began",
+    names: Sequence[str] = (),
 ) -> Figure:
-    """The rows from top to bottom, on one axis of time with one label below."""
+    """The rows from top to bottom, on one axis of time, with space for `names` on their left."""
+    left_in = max(LEFT_IN, _LETTER_IN * max(map(len, names), default=0))
     height_in = sum(row.height_in + _TITLE_IN for row in rows) + _FOOT_IN
     figure = sheet(height_in)
     top_in = 0.0
     for number, row in enumerate(rows, start=1):
         top_in += _TITLE_IN
-        axes = panel(figure, top_in=top_in, height_in=row.height_in)
+        axes = panel(figure, top_in=top_in, height_in=row.height_in, left_in=left_in)
         axes.set_xlim(from_s, until_s)
         axes.set_title(row.title)
         row.draw(axes)

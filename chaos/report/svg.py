@@ -54,7 +54,9 @@ def png_of(chart: Chart, verdict: Verdict | None = None, *, simulated: bool = Fa
         width_in, height_in = figure.get_size_inches()
         text, colour = _MARKS[verdict] if verdict else ("", INK)
         if simulated:
-            text = f"{text.partition(':')[0]} · {SIMULATED}"
+            text = (
+                f"{text.partition(':')[0]} · {SIMULATED if width_in >= WIDTH_IN else 'Simulated'}"
+            )
         mark = figure.text(
             0.1,
             height_in + 0.08,

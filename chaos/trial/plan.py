@@ -186,18 +186,10 @@ def in_each(
     rate_hz: float,
     *,
     at_random: bool = False,
-    seed: str = "",
     **options: object,
 ) -> tuple[Flow, ...]:
     """One `Flow` of a workload for each mode."""
     return tuple(
-        Flow(
-            workload=workload,
-            mode=mode,
-            rate_hz=rate_hz,
-            options=options,
-            at_random=at_random,
-            seed=seed,
-        )
+        Flow(workload=workload, mode=mode, rate_hz=rate_hz, options=options, at_random=at_random)
         for mode in modes
     )

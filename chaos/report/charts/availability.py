@@ -21,7 +21,7 @@ from chaos.report.style import (
 from chaos.report.words import NOTHING, number
 
 _CELL_IN = 0.38
-_NAMES_IN = 1.35
+_NAMES_IN = 1.85
 _HEAD_IN = 0.72
 _GAP_IN = 0.25
 _COLUMN_IN = 0.70

@@ -39,7 +39,7 @@ _LEFT_IN = 1.1
 _COLUMN_IN = 2.98
 _GAP_IN = 0.2
 _NAME_LEFT_PT = -73
-_PERCENT_MAX = 130
+_PERCENT_MAX = 125
 """Leaves room for the figure beside a mark at 100 %."""
 
 _BAR_PT = 6.5
@@ -67,6 +67,7 @@ def cap_map(dots: Sequence[CapDot]) -> Chart | None:
     quiet = {dot.mode: dot for dot in dots if dot.fault == QUIET}
     shown = under_faults(dots)
     faults, rows = tuple(dict.fromkeys(dot.fault for dot in shown)), quorums(shown)
+    lww = [dot for dot in shown if _mark(dot) is _LAST_WRITE]
     panel_in = _HEAD_IN + _ROW_IN * len(rows) + _AXIS_IN
     figure, tips = sheet(panel_in * len(faults) + _NOTE_IN), Tips()
     for place, fault in enumerate(faults):
@@ -74,8 +75,9 @@ def cap_map(dots: Sequence[CapDot]) -> Chart | None:
         _name(columns[0], f"CAP map: {'no fault' if fault == QUIET else clean(fault)}")
         _explain_marks(columns[-1], len(rows), set(map(_mark, shown)), has_calm=bool(quiet))
         for dot in (dot for dot in shown if dot.fault == fault):
-            y = rows.index(quorum_of(dot)) + 0.5 + _mark(dot).shift
             for axes, column in zip(columns, COLUMNS, strict=True):
+                has_two = any(column.of(one) is not None for one in lww)
+                y = rows.index(quorum_of(dot)) + 0.5 + _mark(dot).shift * has_two
                 _draw(axes, y, column, dot, quiet.get(dot.mode), tips)
     note = _note(shown, has_calm=bool(quiet))
     write(columns[0], note, (0, 0), (_NAME_LEFT_PT, -25), "xy", va="top", size=8.4, color=MUTED)
@@ -163,7 +165,9 @@ def _draw(
     axes: Axes, y: float, column: Column, dot: CapDot, calm: CapDot | None, tips: Tips
 ) -> None:
     """A filled mark on its interval, and a hollow one for a cost that needs no fault."""
-    mark, here, before = _mark(dot), column.of(dot), column.of(calm) if calm else 0.0
+    mark, here, before = _mark(dot), column.of(dot), (calm and column.of(calm)) or 0.0
+    if here is None:
+        return
     low, high = column.interval_of(dot) or (here, here)
     axes.hlines(y, low, high, color=mark.colour, linewidth=_BAR_PT, alpha=_BAR_ALPHA)
     if before:

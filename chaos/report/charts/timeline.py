@@ -80,7 +80,7 @@ def timeline(trial: Trial, notes: Notes) -> Chart | None:
         name=f"{trial.name}-timeline",
         heading="What happened, second by second",
         said=f"{_in_words(trial)}{_repair_in_words(trial)}{_how_to_read(trial)}",
-        figure=stacked(rows, from_s=from_s(trial), until_s=until_s(trial)),
+        figure=stacked(rows, from_s=from_s(trial), until_s=until_s(trial), names=modes_of(trial)),
         tips=tips,
     )
 

@@ -50,7 +50,7 @@ def simulated(plan, directory, *expectations):
 
 
 def split(*modes):
-    load = in_each(modes, Registers, 25, keys=8, seed="alike")
+    load = [replace(flow, seed="alike") for flow in in_each(modes, Registers, 25, keys=8)]
     return halves(["drop"], load, 2.0, calm_s=0.2, after_s=0.2)[0]
 
 
@@ -143,7 +143,7 @@ def test_without_the_extra_the_map_is_a_table_that_says_it_is_simulated(tmp_path
     assert "[chaos]" in said
     summary = json.loads((directory / "summary.json").read_text())
     assert summary["simulated"]
-    dots = summary["findings"]["cap"]
+    dots = [dot for dot in summary["findings"]["cap"] if dot["requests"]]
     assert len({(dot["requests"], dot["keys"]) for dot in dots}) == 1
     assert all(dot["unavailable"] or dot["stale"] for dot in dots)
 

@@ -116,9 +116,27 @@ def test_what_is_stale_and_unanswered_is_counted_while_the_fault_is_known() -> N
 def test_the_matrix_is_every_mode_under_every_fault() -> None:
     trials = Matrix().trials(("refuse", "drop", "stall"), 1)
     assert [trial.name for trial in trials] == list(HARDSHIPS)
-    assert all(trial.modes == (*MODES, LINEARIZABLE) for trial in trials)
+    assert all(set(trial.modes) == {*MODES, LINEARIZABLE} for trial in trials)
     assert {trial.cut for trial in trials} == {"", "drop"}
     assert len({mode.name for mode in MODES if mode.conflicts is Conflicts.LWW}) == len(MODES) / 2
+
+
+def test_all_rows_have_their_keys_in_the_same_partitions_which_the_seed_draws() -> None:
+    def partitions(seed):
+        [plan] = Matrix(["split"], calm=False).trials(("drop",), seed)
+        made = [flow.make() for flow in plan.load]
+        return {tuple(one.hash_of(key) >> 58 for key in one.keys) for one in made}
+
+    assert sorted(map(len, partitions(1))) == [16, 32]
+    assert partitions(1).isdisjoint(partitions(2))
+
+
+def test_only_a_promised_zero_has_no_interval() -> None:
+    [loose] = costs(registers(SLOPPY, stale=False), "split")
+    [strict] = costs(registers(SIBLINGS, stale=False), "split")
+    [broken] = costs(registers(SIBLINGS, stale=True), "split")
+    assert (loose.stale, strict.stale, broken.stale) == (0, 0, 100)
+    assert [bool(dot.stale_interval) for dot in (loose, strict, broken)] == [True, False, True]
 
 
 def test_the_kind_of_cut_is_the_one_that_is_asked_for() -> None:
