@@ -4,6 +4,7 @@ A fault begins at a request and not at a time, since a test that never sleeps is
 milliseconds.
 """
 
+import math
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ from chaos.errors import SettingError
 from chaos.model.verbs import FaultSpec
 from chaos.simulation.requests import SeenRequest
 
-SEEDS_PER_WORLD: Final = 10
+SEEDS_PER_WORLD: Final = 20
 """So many seeds share the network's timing, the test's randomness, and a run without faults."""
 
 DURATIONS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 3.0, 5.0, 8.0, 15.0)
@@ -72,11 +73,11 @@ class Span:
 
     spec: FaultSpec
     from_s: float
-    until_s: float = float("inf")
+    until_s: float = math.inf
 
     def meets(self, request: SeenRequest) -> bool:
         """Whether the request was under way then, and needed a node or link that it affects."""
-        if request.sent_s > self.until_s or (request.ended_s or self.from_s) < self.from_s:
+        if request.sent_s > self.until_s or (request.ended_s or math.inf) <= self.from_s:
             return False
         if self.spec.verb == "lose-replies":
             return request.node in self.spec.nodes

@@ -9,10 +9,13 @@ from chaos.search.cases import DURATIONS_S, Case, TimedFault
 from chaos.simulation.requests import SeenRequest
 
 _BEFORE_WORK_SHARE: Final = 0.2
-_BRIEF_SHARE: Final = 0.25
+_BRIEF_SHARE: Final = 0.15
 """Of faults that last only for the next few requests. The others outlast timeouts and detection."""
 
-_LONG_S: Final = (2.0, 3.0, 5.0, 8.0, 15.0)
+_LONG_S: Final = (2.0, 2.0, 3.0, 5.0, 5.0, 8.0, 15.0)
+_ALL_S_MAX: Final = 8.0
+"""Once the faults of a seed last this long, further ones are brief. Virtual time costs CPU."""
+
 _OFFSETS_S: Final = (-300, -30, -5, 5, 30, 300)
 
 
@@ -73,10 +76,10 @@ def _clock(aim: _Aim) -> FaultSpec:
 
 
 _KINDS: Final[Sequence[tuple[str, int, Callable[[_Aim], FaultSpec]]]] = (
-    ("split", 6, _separate_clients),
+    ("split", 9, _separate_clients),
     ("split", 3, _cut_primaries_off),
     ("split", 1, _isolate),
-    ("lose-replies", 5, lambda aim: FaultSpec("lose-replies", ((aim.node,),))),
+    ("lose-replies", 7, lambda aim: FaultSpec("lose-replies", ((aim.node,),))),
     ("pause", 2, lambda aim: FaultSpec("pause", (aim.victims(),))),
     ("kill", 2, lambda aim: FaultSpec("kill", (aim.victims(),))),
     ("cut", 1, _cut_one_way),
@@ -89,18 +92,20 @@ _KINDS: Final[Sequence[tuple[str, int, Callable[[_Aim], FaultSpec]]]] = (
 def draw(
     seed: int, work: Sequence[SeenRequest], nodes: Sequence[str], verbs: Collection[str]
 ) -> Case:
-    """Up to four faults with these verbs. The fewer requests the work has, the fewer faults."""
+    """Up to three faults of different kinds. The fewer requests the work has, the fewer faults."""
     rng = random.Random(f"faults/{seed}")
     asked = sorted({request.node for request in work})
     kinds = [kind for kind in _KINDS if kind[0] in verbs]
-    faults = []
-    for _ in range(min(rng.randint(3, 4), rng.randint(1, 2) + len(work) // 5)):
-        [(verb, _, aimed)] = rng.choices(kinds, [weight for _, weight, _ in kinds])
+    faults: list[TimedFault] = []
+    for _ in range(min(3, len(kinds), rng.randint(1, 2) + len(work) // 5)):
+        [index] = rng.choices(range(len(kinds)), [weight for _, weight, _ in kinds])
+        verb, _, aimed = kinds.pop(index)
         is_of_reply = verb == "lose-replies"
         writes = [at for at, request in enumerate(work) if request.is_write and is_of_reply]
         at = rng.choice(writes or range(len(work)))
         spec = aimed(_Aim(rng, nodes, asked, work[at].node, work[at].primaries or nodes))
-        if rng.random() < (1 - _BRIEF_SHARE if is_of_reply else _BRIEF_SHARE):
+        is_spent = sum(fault.lasts_s for fault in faults) >= _ALL_S_MAX
+        if is_spent or rng.random() < (1 - _BRIEF_SHARE if is_of_reply else _BRIEF_SHARE):
             last = work[min(at + rng.randint(0, 2), len(work) - 1)]
             needed_s = (last.ended_s or last.sent_s) - work[at].sent_s
             lasts_s = next((one for one in DURATIONS_S if one > needed_s), DURATIONS_S[-1])

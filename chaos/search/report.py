@@ -68,8 +68,10 @@ def _fault_lines(run: Run) -> Iterator[str]:
         met = [request for request in run.requests if span and span.meets(request)]
         if span:
             spans.remove(span)
-        when = f"from request {fault.at}" if fault.at else "from before the first request"
-        yield f"    {fault.spec.sentence}, for {_seconds(fault.lasts_s)} {when}."
+        when = f"from request {fault.at}" if fault.at else "from before the work"
+        is_cut_short = span and any(end_s <= span.until_s for _, end_s in run.works_s[-1:])
+        until = "to the end of the work" if is_cut_short else f"for {_seconds(fault.lasts_s)}"
+        yield f"    {fault.spec.sentence}, {when} {until}."
         failed = sum(not request.is_answered for request in met)
         how = f"{failed} of them failed" if failed else "none failed"
         how = how if len(met) > 1 else ("it failed" if failed else "it succeeded")
@@ -187,7 +189,11 @@ def _on_real_nodes(finding: Finding) -> Iterator[str]:
         at for at, one in enumerate(run.work, 1) if any(span.meets(one) for span in run.spans)
     ] or [1]
     which = f"requests {numbers[0]} to {numbers[-1]}" if numbers[1:] else f"request {numbers[0]}"
-    what = "the work that under_faults got" if finding.fails_throughout else f"only {which}"
+    what = (
+        "the work that under_faults got"
+        if finding.fails_throughout
+        else f"only {which} of the timeline"
+    )
     yield "Try it on real nodes:\n"
     yield f"    async with {calls}:"
     yield f"        ...  # {what}"

@@ -22,15 +22,12 @@ from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.loop import SimulationStuck, VirtualLoop, simulate
 from chaos.simulation.requests import RequestLog
 from chaos.simulation.seal import Escaped
-from chaos.simulation.world import Options, World
+from chaos.simulation.world import Options, World, unhurried
 
 Test = Callable[[SimulatedCluster], Awaitable[object]]
 
 _PARTITIONS: Final = 64
 """As in `dynamo_cluster`, so that a key has the same primaries there."""
-
-_SETTINGS: Final = replace(Options().settings, handoff_interval_s=0.5, gossip_interval_s=2.0)
-"""Hints travel as promptly as there. Idle gossip only costs CPU: news is sent at once."""
 
 _DIGEST_CHARS: Final = 8
 _SPARE_S: Final = 120.0
@@ -61,7 +58,7 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
         SettingError: the test needs something that the simulation does not have.
     """
     loops: list[VirtualLoop] = []
-    options = Options(nodes=nodes, seeds=nodes, partitions=_PARTITIONS, settings=_SETTINGS)
+    options = unhurried(Options(nodes=nodes, seeds=nodes, partitions=_PARTITIONS))
 
     async def main(loop: VirtualLoop) -> Run:
         loops.append(loop)

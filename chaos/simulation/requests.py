@@ -5,6 +5,7 @@ So every library is seen alike, with the retries that it hides from its caller.
 
 import re
 import sys
+import textwrap
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -248,6 +249,6 @@ def _shown(data: bytes, is_error: bool = False) -> str:
     if "\ufffd" in text or not text.isprintable():
         return ""
     if is_error:
-        return text if len(text) <= 2 * _SHOWN_CHARS_MAX else f"{text[: 2 * _SHOWN_CHARS_MAX]}..."
+        return textwrap.shorten(text, 2 * _SHOWN_CHARS_MAX, placeholder=" ...")
     half = _SHOWN_CHARS_MAX // 2
     return text if len(text) <= _SHOWN_CHARS_MAX else f"{text[: half - 2]}...{text[1 - half :]}"
