@@ -99,8 +99,10 @@ class Injector:
         finally:
             self._log.on_sent = lambda request: None
             self.works_s[-1] = (began_s, self._log.now_s())
-            for running in (*tasks, *self._timers):
-                running.cancel()
+            for task in tasks:
+                task.cancel()
+            while self._timers:
+                self._timers.pop().cancel()
 
     def _on_sent(self, request: SeenRequest) -> None:
         self.work.append(request)

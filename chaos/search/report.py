@@ -12,6 +12,7 @@ from dynamo.core.reports.wording import list_nodes, pluralize
 
 _WIDTH: Final = 96
 _MET_AT_EACH_END: Final = 5
+_ALL_SHOWN_MAX: Final = 14
 _KEYS_MAX: Final = 3
 
 WHY_RUNS_DIFFER: Final = (
@@ -20,11 +21,11 @@ WHY_RUNS_DIFFER: Final = (
 )
 
 
-def failure_report(finding: Finding, tally: Tally, test_id: str) -> str:
-    """The text that follows pytest's traceback."""
+def failure_report(finding: Finding, tally: Tally, test_id: str, *, is_known: bool = False) -> str:
+    """The text that follows pytest's traceback. `is_known`: an earlier session has found it."""
     run = finding.run
     parts = [
-        _wrapped(_headline(finding, tally)),
+        _wrapped(_headline(finding, tally, is_known)),
         "\n".join(_fault_lines(run)),
         "\n".join(_timeline(run)),
         _wrapped(_advice(finding)),
@@ -42,11 +43,21 @@ def tally_line(tally: Tally) -> str:
     return f"{pluralize(tally.passed, 'seed')} passed, in which {met} met a fault{missed}"
 
 
+def trace_note(run: Run, digest: str) -> str:
+    """Whether a replay went as the run that printed it; nothing if no digest was given."""
+    if digest in ("", run.digest):
+        return "Its trace is the recorded one." * bool(digest)
+    return _wrapped(
+        "Its trace is not the recorded one. That is expected if the code, a library or the marker"
+        f" has changed. If not: {WHY_RUNS_DIFFER}"
+    )
+
+
 def _wrapped(text: str) -> str:
     return textwrap.fill(text, _WIDTH)
 
 
-def _headline(finding: Finding, tally: Tally) -> str:
+def _headline(finding: Finding, tally: Tally, is_known: bool) -> str:
     case, drawn = finding.run.case, len(finding.drawn.faults)
     if not case.faults:
         others = f" Before it, {pluralize(tally.passed, 'seed')} passed with other timing."
@@ -55,7 +66,7 @@ def _headline(finding: Finding, tally: Tally) -> str:
     count = len(case.faults)
     said = f"The test fails under {'this fault' if count == 1 else f'these {count} faults'}"
     if not tally.failed:
-        return f"{said}:"
+        return f"{said}{', as in the last session' * is_known}:"
     seeds = f"{len(tally.failed)} of {pluralize(len(tally.failed) + tally.passed, 'seed')} failed"
     shrunk = f", shrunk from {drawn}" * (drawn > count)
     return f"{said} (seed {case.seed}{shrunk}; {seeds}):"
@@ -68,14 +79,18 @@ def _fault_lines(run: Run) -> Iterator[str]:
         met = [request for request in run.requests if span and span.meets(request)]
         if span:
             spans.remove(span)
-        when = f"from request {fault.at}" if fault.at else "from before the work"
-        is_cut_short = span and any(end_s <= span.until_s for _, end_s in run.works_s[-1:])
-        until = "to the end of the work" if is_cut_short else f"for {_seconds(fault.lasts_s)}"
-        yield f"    {fault.spec.sentence}, {when} {until}."
+        begins = f"at request {fault.at}" if fault.at else "before the work"
+        ends = f"lasts {_seconds(fault.lasts_s)}"
+        if span and any(end_s <= span.until_s for _, end_s in run.works_s[-1:]):
+            ends = "lasts until the work ends"
+        elif not fault.at:
+            ends = f"ends {_seconds(fault.lasts_s)} into it"
+        yield f"    {fault.spec.sentence}."
         failed = sum(not request.is_answered for request in met)
         how = f"{failed} of them failed" if failed else "none failed"
         how = how if len(met) > 1 else ("it failed" if failed else "it succeeded")
-        yield f"    {pluralize(len(met), 'request')} met it{f', and {how}' * bool(met)}."
+        meets = f"{pluralize(len(met), 'request')} met it{f', and {how}' * bool(met)}"
+        yield f"    This begins {begins} and {ends}. {meets}."
 
 
 def _is_of(span: Span, fault: TimedFault) -> bool:
@@ -125,6 +140,8 @@ def _event_rows(run: Run) -> Iterator[_Row]:
         yield _Row(span.from_s, 0, f"FAULT {span.spec.sentence}")
         if span.until_s < run.ended_s:
             yield _Row(span.until_s, 0, f"ENDS  {span.spec}")
+    if any(fault.at == 0 for fault in run.case.faults) and run.works_s:
+        yield _Row(run.works_s[0][0], 0, "WORK  begins, once the nodes have noticed")
     for at_s, hints in run.recoveries if run.spans else ():
         delivered = f"{pluralize(hints, 'hint was', 'hints were')} delivered, and " * bool(hints)
         yield _Row(at_s, 0, f"WHOLE {delivered}all replicas are equal")
@@ -137,10 +154,10 @@ def _request_rows(run: Run) -> Iterator[_Row]:
     requests = run.requests
     met = [at for at, one in enumerate(requests) if any(span.meets(one) for span in run.spans)]
     shown = {*met[:_MET_AT_EACH_END], *met[-_MET_AT_EACH_END:], len(requests) - 1}
-    if met:
+    if met and len(requests) > _ALL_SHOWN_MAX:
         shown |= {met[0] - 1, met[-1] + 1, met[-1] + 2}
     else:
-        shown |= {*range(len(requests) - 2 * _MET_AT_EACH_END, len(requests))}
+        shown |= {*range(len(requests) - _ALL_SHOWN_MAX, len(requests))}
     numbers = iter(enumerate(run.work, 1))
     number, numbered = next(numbers, (0, None))
     hidden: list[SeenRequest] = []
@@ -168,7 +185,7 @@ def _left_out(requests: Sequence[SeenRequest]) -> str:
 def _advice(finding: Finding) -> str:
     run = finding.run
     if not finding.repeats:
-        return f"A second run of this went differently, so a replay may too. {WHY_RUNS_DIFFER}"
+        return f"Two runs with the same faults differed, so a replay may too. {WHY_RUNS_DIFFER}"
     is_in_work = bool(run.works_s) and run.works_s[-1][1] > run.ended_s - 1
     has_failed = any(not request.is_answered for request in run.met[-3:])
     if is_in_work and has_failed and run.place[0] not in ("AssertionError", "Failed", "Hang"):

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import chaos
 import dynamo
@@ -58,11 +58,19 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
         SettingError: the test needs something that the simulation does not have.
     """
     loops: list[VirtualLoop] = []
+    interruptions: list[BaseException] = []
     options = unhurried(Options(nodes=nodes, seeds=nodes, partitions=_PARTITIONS))
+
+    def on_unheard(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        error = context.get("exception")
+        if error is None or isinstance(error, Exception | asyncio.CancelledError):
+            loop.default_exception_handler(context)  # it logs, as in any other test
+        else:
+            interruptions.append(error)  # pytest-timeout raises in whatever code runs
 
     async def main(loop: VirtualLoop) -> Run:
         loops.append(loop)
-        loop.set_exception_handler(None)  # it logs, as in any other test
+        loop.set_exception_handler(on_unheard)
         world = World(loop, case.world, options)
         serve_clients(world)
         await world.start_all()
@@ -70,7 +78,7 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
 
     try:
         with _nodes_silent():
-            return simulate(main, limit_s=timeout_s + _SPARE_S)
+            run = simulate(main, limit_s=timeout_s + _SPARE_S)
     except (Escaped, SimulationStuck) as error:
         if escapes := loops[0].seal.escapes:
             raise SettingError(_why_not_simulated(escapes[0])) from None
@@ -78,6 +86,9 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
             f"the test neither ends nor lets itself be cancelled in the run '{case}'; does it loop"
             " without waiting, or catch CancelledError?"
         ) from error
+    if interruptions:
+        raise interruptions[0]
+    return run
 
 
 async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run:
@@ -97,7 +108,7 @@ async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run
             error = raised
             if limit.expired():
                 error = Hang(f"the test still waits here after {timeout_s:.0f} s of virtual time")
-                error.__traceback__ = (raised.__cause__ or raised).__traceback__
+                error.__traceback__ = (raised.__context__ or raised).__traceback__
         return Run(
             case=case,
             began_s=began_s,

@@ -55,7 +55,7 @@ class Finding:
     run: Run
     drawn: Case
     repeats: bool
-    fails_throughout: bool
+    fails_throughout: bool = False
 
 
 @dataclass(slots=True)
@@ -127,6 +127,9 @@ class Search:
                 runs[case] = run
             return case in runs
 
+        if failed.case.faults and fails_alike(calm_case := Case(failed.case.seed)):
+            # It has passed without faults, so an earlier run has left something behind.
+            return Finding(run=runs[calm_case], drawn=calm_case, repeats=False)
         case = shrink(failed.case, fails_alike) if shrinks else failed.case
         throughout = False
         if case.faults:

@@ -6,6 +6,7 @@ So every library is seen alike, with the retries that it hides from its caller.
 import re
 import sys
 import textwrap
+import zlib
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -30,6 +31,8 @@ from dynamo.resp.parser import CommandLimits, MalformedCommand, Parser
 NO_REPLY: Final = "no reply"
 
 _SHOWN_CHARS_MAX: Final = 28
+_BODY_BYTES_MAX: Final = 16 * 1024
+_GZIP: Final = 16 + zlib.MAX_WBITS
 _REPLICAS: Final = 3
 _KEY_PATH: Final = re.compile(
     r"(?:/types/([^/]+))?/buckets/([^/]+)/(?:keys|datatypes|counters)/([^/]+)"
@@ -140,10 +143,13 @@ class _Message:
         self._url += url
 
     def on_body(self, body: bytes) -> None:
-        self._body = (self._body + body)[:1000]
+        self._body = (self._body + body)[:_BODY_BYTES_MAX]
 
     def on_message_complete(self) -> None:
-        self._on_whole(self._url, self._body)
+        body = self._body
+        with suppress(zlib.error):  # it is not compressed
+            body = zlib.decompressobj(_GZIP).decompress(body, _BODY_BYTES_MAX)
+        self._on_whole(self._url, body if len(body) < _BODY_BYTES_MAX else b"")
         self._url = self._body = b""
 
 

@@ -31,7 +31,7 @@ class ClientConnections:
     """All client connections.
 
     Attributes:
-        open: the connections.
+        open: the connections, oldest first, so that a simulation closes them in the same order.
         tasks: the connections' tasks, each of which ends soon after its connection.
         heads: the memory of their large heads.
         rejected_count: connections that were closed at once, as there were too many.
@@ -40,7 +40,7 @@ class ClientConnections:
     """
 
     def __init__(self, connections_max: int) -> None:
-        self.open: set[ClientConnection] = set()
+        self.open: dict[ClientConnection, None] = {}
         self.tasks: set[asyncio.Task[None]] = set()
         self.heads = LargeHeads()
         self.rejected_count = 0
@@ -53,7 +53,7 @@ class ClientConnections:
     def add(self, client: ClientConnection) -> bool:
         """Register a new connection. At the limit, count and log it, and return False."""
         if len(self.open) < self._connections_max:
-            self.open.add(client)
+            self.open[client] = None
             self._none_open.clear()
             return True
         self.rejected_count += 1
@@ -68,7 +68,7 @@ class ClientConnections:
 
     def remove(self, client: ClientConnection) -> None:
         """Unregister a closed connection."""
-        self.open.discard(client)
+        self.open.pop(client, None)
         if not self.open:
             self._none_open.set()
 

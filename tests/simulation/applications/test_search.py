@@ -1,0 +1,198 @@
+"""The simulated cluster that a test gets, and the search over its runs."""
+
+import asyncio
+import itertools
+from contextlib import suppress
+
+import aiohttp
+import pytest
+import redis.asyncio as redis
+
+from chaos.errors import SettingError
+from chaos.search.cases import parse_replay
+from chaos.search.report import WHY_RUNS_DIFFER, failure_report
+from chaos.search.running import Hang, run_once
+from chaos.search.search import Search, SearchSettings
+from dynamo import TEXT, DynamoError, QuorumError, SyncClient
+
+pytestmark = pytest.mark.slow
+
+
+def run(test, faults="", timeout_s=60):
+    return run_once(test, parse_replay(f"0: {faults}")[0], nodes=5, timeout_s=timeout_s)
+
+
+def passes(test, faults=""):
+    if (done := run(test, faults)).error:
+        raise done.error
+    return done
+
+
+def search_of(test, **settings):
+    return Search(
+        lambda case, timeout_s: run_once(test, case, nodes=3, timeout_s=timeout_s),
+        SearchSettings(nodes=3, **settings),
+    )
+
+
+def test_verbs_begin_and_end_faults():
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            notes = client.bucket("notes", codec=TEXT)
+            async with cluster.split("n1"):
+                with pytest.raises(QuorumError):
+                    await notes.put("a", "lonely")
+            await notes.put("a", "all", pw=3)
+            await cluster.kill("n2,n3,n4")
+            await cluster.heal()
+            with pytest.raises(QuorumError):
+                await notes.get("a", pr=3)
+            await cluster.start()
+            await cluster.lose_replies("n1")
+            with pytest.raises(DynamoError):
+                await notes.put("b", "stored")
+            await cluster.recover()
+            assert (await notes.get("b", pr=3)).value == "stored"
+
+    passes(test)
+
+
+def test_under_faults_returns_when_all_replicas_have_every_write():
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            writes = (client.bucket("b").put(f"k{number}", b"v") for number in range(10))
+            assert await cluster.under_faults(*writes) == [None] * 10
+            assert (await client.divergence(keys_max=1))["equal"]
+
+    done = passes(test, "kill n4,n5 at 0 for 15s")
+    assert done.recoveries[0][1] > 0
+
+
+def test_a_client_beside_a_node_cannot_fail_over_to_the_other_side():
+    async def test(cluster):
+        await cluster.split("n1")
+        async with cluster.client() as anywhere:
+            await anywhere.bucket("b").get("k")
+        with cluster.beside("n1"), pytest.raises(DynamoError):
+            async with cluster.client() as near:
+                await near.bucket("b").get("k")
+
+    passes(test)
+
+
+def test_requests_are_read_from_the_wire_and_a_fault_begins_at_one():
+    async def test(cluster):
+        async with (
+            aiohttp.ClientSession() as http,
+            redis.from_url(cluster.redis_url("n2")) as store,
+        ):
+
+            async def work():
+                path = cluster.url("n1") + "/buckets/b/keys/k"
+                await http.put(path + "?w=3", data="hello")
+                await http.head(path)
+                await (await http.get(path)).read()
+                await (
+                    store.pipeline(transaction=False)
+                    .rpush("l", "a", "b")
+                    .lrange("l", 0, 1)
+                    .execute()
+                )
+                with suppress(redis.RedisError):
+                    await store.incr("n")
+
+            await cluster.under_faults(work())
+
+    done = passes(test, "lose-replies n2 at 6 for 5s")
+    assert [(one.node, one.text, one.answer, one.is_write) for one in done.work] == [
+        ("n1", "PUT b/k?w=3 hello", "204", True),
+        ("n1", "HEAD b/k", "200", False),
+        ("n1", "GET b/k", "200 hello", False),
+        ("n2", "RPUSH l a b", "2", True),
+        ("n2", "LRANGE l 0 1", "[a, b]", False),
+        ("n2", "INCRBY n 1", "no reply", True),
+    ]
+    assert done.met == done.work[5:]
+
+
+def test_a_test_that_hangs_fails_where_it_waits():
+    async def wait():
+        await asyncio.Event().wait()
+
+    async def test(cluster):
+        await cluster.under_faults(wait())
+
+    done = run(test, timeout_s=2)
+    assert isinstance(done.error, Hang)
+    assert done.place[-1] == f"test_search.py:{wait.__code__.co_firstlineno + 1}"
+
+
+def test_a_blocking_client_is_sent_to_real_nodes_even_if_its_error_is_swallowed():
+    async def test(cluster):
+        with suppress(Exception), SyncClient([cluster.url("n1")]) as client:
+            client.bucket("b").get("k")
+
+    with pytest.raises(SettingError, match=r"test_search.py:\d+ needs a thread.*dynamo_cluster"):
+        run(test)
+
+
+def test_work_without_a_request_is_no_pass():
+    async def test(cluster):
+        await cluster.under_faults(asyncio.sleep(1))
+
+    with pytest.raises(SettingError, match="no request"):
+        search_of(test).first_failure()
+
+
+def test_seeds_whose_faults_meet_no_request_are_no_pass():
+    runs = itertools.count()
+
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            is_first = next(runs) == 0
+            await cluster.under_faults(
+                client.bucket("b").get("k") if is_first else asyncio.sleep(0)
+            )
+
+    with pytest.raises(SettingError, match="no request met a fault"):
+        search_of(test, seeds=1).first_failure()
+
+
+def test_a_shrunk_run_fails_at_the_same_place():
+    async def test(cluster):
+        async def work():
+            failures = 0
+            for node in ("n1", "n2"):
+                try:
+                    async with cluster.client(node) as client:
+                        await client.bucket("b").put("k", b"v")
+                except DynamoError:
+                    failures += 1
+            return failures
+
+        failures = await cluster.under_faults(work())
+        assert failures != 1
+        assert failures != 2
+
+    search = search_of(test)
+    case, _ = parse_replay("0: lose-replies n1,n2 at 1 for 0.05s")
+    failed = search.run(case)
+    finding = search.examine(failed)
+    assert finding.run.place == failed.place
+    assert finding.run.case.faults[0].spec.nodes == ("n1", "n2")
+    assert finding.repeats
+
+
+def test_state_that_a_test_keeps_between_runs_is_not_blamed_on_a_fault():
+    runs = itertools.count()
+
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            with suppress(DynamoError):
+                await cluster.under_faults(client.bucket("b").get("k"))
+        assert next(runs) == 0
+
+    search = search_of(test)
+    finding = search.examine(search.first_failure())
+    assert not finding.run.case.faults
+    assert WHY_RUNS_DIFFER in " ".join(failure_report(finding, search.tally, "test").split())

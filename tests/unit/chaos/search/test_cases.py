@@ -1,0 +1,92 @@
+"""Drawing, shrinking and replaying faults, without running anything."""
+
+import pytest
+
+from chaos.errors import SettingError
+from chaos.model.verbs import VERBS, FaultSpec
+from chaos.search.cases import Case, Span, parse_replay
+from chaos.search.drawing import draw
+from chaos.search.shrinking import shrink
+from chaos.simulation.requests import SeenRequest
+
+NODES = ["n1", "n2", "n3", "n4", "n5"]
+
+
+def request(node="n1", sent_s=1.0, **more):
+    return SeenRequest(
+        node=node, text="", sent_s=sent_s, ended_s=sent_s + 0.01, primaries=("n2", "n3"), **more
+    )
+
+
+WORK = [request("n1" if at % 4 < 2 else "n3", at, is_write=at % 2 == 1) for at in range(12)]
+
+
+def case(text):
+    return parse_replay(f"0: {text}")[0]
+
+
+@pytest.mark.parametrize("nodes", [NODES[:3], NODES])
+def test_every_drawn_case_can_be_made_and_replayed(nodes):
+    cases = [draw(seed, WORK, nodes, VERBS) for seed in range(200)]
+    assert {fault.spec.verb for one in cases for fault in one.faults} == {*VERBS}
+    for one in cases:
+        assert parse_replay(f"{one} #00ff") == (one, "00ff")
+        assert all(fault.spec.among(nodes) == fault.spec for fault in one.faults)
+
+
+def test_faults_are_aimed_at_the_requests():
+    faults = [fault for seed in range(200) for fault in draw(seed, WORK, NODES, VERBS).faults]
+    lost = [fault for fault in faults if fault.spec.verb == "lose-replies"]
+    assert all(WORK[one.at - 1].is_write for one in lost)
+    assert all(one.spec.nodes == (WORK[one.at - 1].node,) for one in lost)
+    sides = [fault.spec.groups[0] for fault in faults if fault.spec.verb == "split"]
+    assert sum(("n1" in side) != ("n3" in side) for side in sides) > 0.7 * len(sides)
+    assert any(fault.at == 0 for fault in faults)
+
+
+def test_only_the_allowed_verbs_are_drawn():
+    cases = [draw(seed, WORK, NODES, ["kill"]) for seed in range(20)]
+    assert {fault.spec.verb for one in cases for fault in one.faults} == {"kill"}
+
+
+def test_shrinking_keeps_only_what_the_failure_needs():
+    def fails(one):
+        return any("n2" in fault.spec.nodes and fault.lasts_s >= 0.3 for fault in one.faults)
+
+    drawn = case("pause n1 at 1 for 5s; kill n2,n3,n4 at 4 for 8s; clock n5 +30 at 6 for 2s")
+    assert shrink(drawn, fails) == case("kill n2 at 4 for 0.5s")
+
+
+def test_shrinking_keeps_two_faults_that_only_fail_together():
+    drawn = case("pause n1 at 1 for 5s; kill n2 at 4 for 8s; clock n5 +30 at 6 for 2s")
+    shrunk = shrink(drawn, lambda one: {f.spec.verb for f in one.faults} >= {"pause", "clock"})
+    assert shrunk == case("pause n1 at 1 for 0.01s; clock n5 +30 at 6 for 0.01s")
+
+
+@pytest.mark.parametrize(
+    ("fault", "sent_s", "meets"),
+    [
+        ("kill n1", 1.5, True),
+        ("kill n1", 0.5, False),
+        ("kill n1", 2.5, False),
+        ("kill n3", 1.5, True),
+        ("kill n4", 1.5, False),
+        ("lose-replies n3", 1.5, False),
+        ("split n1 n2,n3,n4,n5", 1.5, True),
+        ("split n4,n5 n1,n2,n3", 1.5, False),
+    ],
+)
+def test_a_request_meets_a_fault_of_its_time_and_its_nodes(fault, sent_s, meets):
+    assert Span(FaultSpec.parse(fault), 1.0, 2.0).meets(request(sent_s=sent_s)) is meets
+
+
+@pytest.mark.parametrize(
+    "text", ["", "3", "x: kill n1 at 1 for 1s", "3: kill n1", "3: kil n1 at 1 for 1s"]
+)
+def test_a_wrong_replay_is_refused(text):
+    with pytest.raises(SettingError):
+        parse_replay(text)
+
+
+def test_a_run_without_faults_can_be_replayed():
+    assert parse_replay(f"{Case(7)} #ab") == (Case(7), "ab")
