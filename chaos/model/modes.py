@@ -56,7 +56,7 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
         conflicts: what becomes of concurrent writes.
         n: replicas of a key; fewer than three only with siblings.
         token: a client sends the session token of its last answer; only with siblings.
-        linearizable: the database has `linearizable_reads`; only for strict Redis databases.
+        linearizable: the database has `linearizable_reads`; only for ordered Redis databases.
         pr: primaries that must answer a read, even if it is sloppy; not for Redis databases.
         pw: primaries that must hold a write; likewise.
     """

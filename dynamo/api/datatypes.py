@@ -122,7 +122,7 @@ class Datatypes:
     def require_strict(self, key: Key) -> None:
         """Raise unless the cluster's level and the key's database allow linearizable reads."""
         self._node.view.require(Feature.ORDERING, "linearizable_reads")
-        if key[:2] not in self._node.modes.strict:
+        if key[:2] not in self._node.modes.ordered:
             raise BadRequest(f"linearizable_reads {NEEDS_ORDER}; set that property to false")
 
     def update(
@@ -144,9 +144,9 @@ class Datatypes:
             if feature := feature_of_level_3(operation):
                 view.require(Feature.SORTED_SETS, feature)
         read, write = _update_quorums(self._properties(key.bucket_type, key.bucket), asked)
-        # In a strict Redis database, the coordinator decides whether to order the update.
+        # In an ordered Redis database, the coordinator decides whether to order the update.
         needs_first_primary = False
-        if asked is not NO_OPTIONS or key[:2] not in self._node.modes.strict:
+        if asked is not NO_OPTIONS or key[:2] not in self._node.modes.ordered:
             overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
             needs_first_primary = not (overwrites and reads_all_writes(read, write))
         return self._node.coordinator.update(

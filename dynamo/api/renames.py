@@ -1,6 +1,6 @@
 """RENAME: read the old key, write its content and expiry to the new key, and delete the old key.
 
-In a strict database it has one place in the order of each key:
+In an ordered database it has one place in the order of each key:
 
 1. It deletes only the version that it has copied, as an EXEC after WATCH would.
 2. Other updates of the old key wait meanwhile (`node/extensions/ordering/holds.py`). A plain SET
@@ -53,7 +53,7 @@ class Rename:
         try:
             if old == new:
                 _found_in(*await self._apply(old, LOOK))
-            elif old[:2] in node.modes.strict and node.view.level >= Feature.ORDERED_RENAME.level:
+            elif old[:2] in node.modes.ordered and node.view.level >= Feature.ORDERED_RENAME.level:
                 await self._run_ordered(old, new, holder=node.ctx.rng.getrandbits(62))
             else:
                 [seen] = await self._apply(old, Look(EVERY_MEMBER))

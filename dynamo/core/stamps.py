@@ -1,4 +1,4 @@
-"""Stamps, which put the writes of a key in a strict Redis database into one order.
+"""Stamps, which put the writes of a key in an ordered Redis database into one order.
 
 A stamp is a byte string that sorts by its parts, from left to right. Among a key's siblings, only
 the value with the highest stamp is visible.

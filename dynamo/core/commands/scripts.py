@@ -1,6 +1,6 @@
 """A script on one key: its commands are applied to one draft, which is stored as one write.
 
-In a strict database a script is an ordered update, and needs no further rules. In a merging
+In an ordered database a script is an ordered update, and needs no further rules. In a merging
 database, its guarantee is inferred from the operations that it performs:
 
 1. The first operation cannot depend on the key's content, so it acts as a plain command.

@@ -8,8 +8,8 @@
             the resets
 
 Both are MessagePack. The value expires with the last of its incarnations. A tombstone has no body,
-and below level 4 it has the state of level 2. In a strict database at level 4, the state follows a
-stamp (`core/stamps.py`).
+and below level 4 it has the state of level 2. In an ordered database at level 4, the state follows
+a stamp (`core/stamps.py`).
 
 The body of a large collection is a head (`core/chunks/heads.py`).
 

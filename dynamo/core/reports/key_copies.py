@@ -50,7 +50,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
         is_whole: if not, this has only the beginning of the body, and no metadata.
         links: bucket, key and tag of each.
         datatype: the name of the data type, whose value is then the body; empty for a plain object.
-        stamp: orders the writes of a strict Redis database, in hex. Only a key's highest stamp
+        stamp: orders the writes of an ordered Redis database, in hex. Only a key's highest stamp
             counts.
         members: the member count of a large collection, if the body shows only its first members.
         named_dot: the write that made it.

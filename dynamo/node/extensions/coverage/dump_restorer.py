@@ -182,7 +182,7 @@ class DumpRestorer:
         route = self._view.route(key, quorum.n, sloppy=False)
         nodes = [slot.node for slot in route.slots]
         read = dataclasses.replace(properties.read_quorum(), sloppy=False)
-        is_ordered = (bucket_type, bucket) in self._modes.strict
+        is_ordered = (bucket_type, bucket) in self._modes.ordered
         return _RestoreGroup(
             properties.conflicts, quorum, route.preference, nodes, read, is_ordered
         )

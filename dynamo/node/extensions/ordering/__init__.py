@@ -1,4 +1,4 @@
-"""Makes the commands on one key of a strict Redis database linearizable.
+"""Makes the commands on one key of an ordered Redis database linearizable.
 
 An update reads a majority and then writes to one anyway. With a ballot on the read and a stamp on
 the write (`core/stamps.py`), these are the two phases of Paxos, without an extra message.

@@ -26,8 +26,8 @@ class UpdateMode(enum.Enum):
         CLAIM: like MERGE, for a conditional write with one winner, such as SET NX. The term keeps
             it from winning beside an ordered update while the nodes learn of a new level or of new
             properties.
-        OVERWRITE: a plain SET in a strict database.
-        ORDERED: any other update in a strict database.
+        OVERWRITE: a plain SET in an ordered database.
+        ORDERED: any other update in an ordered database.
     """
 
     MERGE = False, False
@@ -41,10 +41,10 @@ class UpdateMode(enum.Enum):
 
 
 class UpdateModes:
-    """Tracks which Redis databases are strict, by level, properties and sharing with regions.
+    """Tracks which Redis databases are ordered, by level, properties and sharing with regions.
 
     Attributes:
-        strict: the databases whose updates are ordered, by type and name.
+        ordered: the databases whose updates are ordered, by type and name.
         linearizable: the databases that have the property `linearizable_reads`.
     """
 
@@ -52,14 +52,14 @@ class UpdateModes:
         self._view = view
         self._lock = level_lock
         self._renew_actor = objects.minter.renew
-        self.strict: dict[tuple[bytes, bytes], Properties] = {}
+        self.ordered: dict[tuple[bytes, bytes], Properties] = {}
         self.linearizable: set[tuple[bytes, bytes]] = set()
         view.on_change.append(self._on_fact)
 
     def of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
         """The mode of an update with these quorums."""
         bucket = key[:2]
-        if bucket in self.strict and are_majorities(read, write):
+        if bucket in self.ordered and are_majorities(read, write):
             overwrites = all(map(only_overwrites, update.operations))
             return UpdateMode.OVERWRITE if overwrites else UpdateMode.ORDERED
         if self.claims_need_terms(key) and any(map(has_one_winner, update.operations)):
@@ -77,20 +77,20 @@ class UpdateModes:
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] not in (LEVEL, PROPERTIES, TYPE, REGIONS):
             return
-        view, before = self._view, self.strict
+        view, before = self._view, self.ordered
         known = {one: its for one in DATABASES if (its := view.properties.of(one)) is not None}
         self.linearizable = {one for one, its in known.items() if its.linearizable_reads}
-        self.strict = {
+        self.ordered = {
             database: properties
             for database, properties in known.items()
             if view.level >= Feature.ORDERING.level
             and _has_majorities(properties)
             and view.regions.region_config.share_of(encode_bucket(database)) is None
         }
-        if before.keys() - self.strict.keys():
-            # A database is no longer strict, so write under a new actor. With the old one, a merged
-            # increment could build on those of an ordered update that later loses to a higher
-            # stamp.
+        if before.keys() - self.ordered.keys():
+            # A database is no longer ordered, so write under a new actor. With the old one, a
+            # merged increment could build on those of an ordered update that later loses to a
+            # higher stamp.
             self._renew_actor()
 
 

@@ -132,8 +132,8 @@ class DataTypeCoordinator(Coordinator):
         ):
             self._regions.check_conditional_writes(encoded)
         modes = self._modes
-        if (strict := modes.strict.get(key[:2])) is not None and write.n != strict.n_val:
-            read, write = strict.read_quorum(), strict.write_quorum()  # majorities of all replicas
+        if (ordered := modes.ordered.get(key[:2])) is not None and write.n != ordered.n_val:
+            read, write = ordered.read_quorum(), ordered.write_quorum()  # of all replicas
         read, write = quorums_for(update, read, write)
         request = UpdateRequest(
             self._begin,
@@ -271,8 +271,8 @@ class DataTypeCoordinator(Coordinator):
             await self.update(key, update, read, write, **terms())
             return deleted
         is_typed |= key.bucket_type == REDIS_TYPE
-        is_strict = key[:2] in self._modes.strict
-        if seen and (is_strict or (is_typed and keeps_resets(self._view, encoded, read, write))):
+        is_ordered = key[:2] in self._modes.ordered
+        if seen and (is_ordered or (is_typed and keeps_resets(self._view, encoded, read, write))):
             try:
                 _, [result], _ = await self.update(key, update, read, write, **terms())
                 if result.refusal is None:

@@ -1,7 +1,7 @@
 """An update of a data type, step by step (`UpdateSteps.run`). Usually a batch does steps 1 to 4.
 
-In a strict Redis database the update is *ordered*: `ordered.py` adds a ballot to step 2 and a stamp
-to step 3, and steps 5 and 6 are not needed.
+In an ordered Redis database, `ordered.py` adds a ballot to step 2 and a stamp to step 3, and steps
+5 and 6 are not needed.
 
 1. A primary coordinates. With `needs_first_primary` it is the first that can be reached, even if
    this node is a primary too. One node then applies the key's updates, so their results follow
