@@ -240,6 +240,23 @@ def test_an_extension_that_a_slow_majority_has_keeps_the_key(is_frozen):
         assert await shown(world, "n2", key("plain")) == [BODY]
 
 
+@pytest.mark.parametrize("short", ["n1", "n2"])
+def test_a_replica_that_has_lost_an_extension_is_no_part_of_a_majority(short):
+    @story(NO_REPAIR)
+    async def _(world):
+        await put(world, "n1", key("plain"), ttl_s=15, w=3)
+        await only(world, "n3")
+        assert await touch(world, "n3", key("plain"), ttl_s=1000, r=1, w=1, dw=1)
+        await only(world, *world.names)
+        # As if n2 had acknowledged it too, and its damaged record was then replaced by n1's.
+        world.node("n2").stores.objects.unverified.keys[encode_key(key("plain"))] = 1
+        await asyncio.sleep(15)
+        world.machines[short].disk.full = True
+        world.network.link("n3", short).base_s = 0.6
+        await asyncio.sleep(5)
+        assert await shown(world, "n3", key("plain")) == [BODY]
+
+
 def test_an_extension_that_only_an_absent_node_has_is_lost_whole():
     @story(NO_REPAIR)
     async def _(world):

@@ -70,6 +70,7 @@ class Replica(Part):
         self._partitions = ctx.cluster.partitions
         self._refill = stores.refill
         self._unverified = stores.objects.unverified.keys
+        self._may_lack = stores.may_lack
         self._takes_writes = True
 
     def handlers(self) -> Handlers:
@@ -187,9 +188,6 @@ class Replica(Part):
         key, hint_for = request.key, _primary_of(request) if request.stands_in_for else None
         data = self._held(key, hint_for, request.version_only)
         return CopyHeld(data, not request.stands_in_for and self._may_lack(key))
-
-    def _may_lack(self, key: bytes) -> bool:
-        return key in self._unverified or self._refill.may_lack(key)
 
     def own_copy(self, key: bytes, version_only: bool = False) -> bytes | None:
         """The state or the clock of a key, or `MISSING`.

@@ -159,6 +159,10 @@ class Stores(Part):
         }
         return self.objects.get(key), hints
 
+    def may_lack(self, key: bytes) -> bool:
+        """Whether this node may have lost a write of a key, so that its copy counts for no read."""
+        return key in self.objects.unverified.keys or self.refill.may_lack(key)
+
     def known(self, key: bytes) -> Siblings:
         """The merge of this node's copy of a key and its hints for it; empty on a disk error."""
         try:

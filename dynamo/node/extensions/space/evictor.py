@@ -6,7 +6,7 @@ collect.
 
 1. The other primaries that answer report their clocks, and what this node lacks is fetched. The key
    is judged by the merge, so the key stays if any of them has extended its TTL. A slow primary is
-   left out only if the rest are a majority.
+   left out only if a majority has answered that has lost no write.
 2. The tombstone covers exactly that merge, and hides what its values hid (`core/deaths.py`). A
    write that it has not seen survives it, except to a data type in a bucket with eviction.
 3. It goes into the own copy and hints, which shrink, so a full disk takes it. Then the other
@@ -18,7 +18,7 @@ What is fetched is never stored or sent, so no old value gets past the proof for
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
@@ -107,41 +107,46 @@ class Evictor:
         view = self._view
         return [node for node in view.primaries(key) if node != view.me and node in view.reachable]
 
-    async def _clocks_of(self, key: bytes) -> dict[NodeId, bytes] | None:
+    async def _clocks_of(self, key: bytes) -> dict[NodeId, CopyHeld] | None:
         """The other primaries' clocks of a key; None if too few of the reachable ones answer."""
         now_s, others = self._ctx.clock_s(), self._others(key)
         quick = [node for node in others if self._silent_until_s.get(node, 0) <= now_s]
         clocks = await self._ask(quick, key, min(self._timeout_s, ASK_S_MAX))
-        if not self._are_enough(key, clocks.keys()):
+        if not self._are_enough(key, clocks):
             slow = [node for node in self._others(key) if node not in clocks]
             clocks |= await self._ask(slow, key, self._timeout_s)
-        return clocks if self._are_enough(key, clocks.keys()) else None
+        return clocks if self._are_enough(key, clocks) else None
 
-    def _are_enough(self, key: bytes, told: Set[NodeId]) -> bool:
+    def _are_enough(self, key: bytes, told: Mapping[NodeId, CopyHeld]) -> bool:
         """Whether these nodes and this one are a majority of the primaries, or all in reach."""
         view = self._view
         properties = view.properties.of(decode_key(key)[:2])
-        if properties is None or told >= {*self._others(key)}:
+        if properties is None or told.keys() >= {*self._others(key)}:
             return True
         preference = view.preference_list(key, properties.n_val)
-        return first_unmet(majorities(preference.replica_sets), {view.me, *told}) is None
+        sure = {node for node, held in told.items() if not held.may_lack}
+        if not self._stores.may_lack(key):
+            sure.add(view.me)
+        return first_unmet(majorities(preference.replica_sets), sure) is None
 
-    async def _ask(self, nodes: list[NodeId], key: bytes, timeout_s: float) -> dict[NodeId, bytes]:
+    async def _ask(
+        self, nodes: list[NodeId], key: bytes, timeout_s: float
+    ) -> dict[NodeId, CopyHeld]:
         ctx, request = self._ctx, ReplicaGet(key, "", True)
         replies = await call_all(self._send, dict.fromkeys(nodes, request), timeout_s)
         for node, reply in replies.items():
             if isinstance(reply, PeerError):
                 self._silent_until_s[node] = ctx.clock_s() + SILENT_S
-        return {node: reply.data for node, reply in replies.items() if isinstance(reply, CopyHeld)}
+        return {node: reply for node, reply in replies.items() if isinstance(reply, CopyHeld)}
 
-    async def _merged(self, key: bytes, clocks: Mapping[NodeId, bytes]) -> Siblings:
+    async def _merged(self, key: bytes, clocks: Mapping[NodeId, CopyHeld]) -> Siblings:
         """The merge of what this node and the nodes in `clocks` hold of a key."""
         fetcher, theirs = self._stores.objects.fetcher, EMPTY
         if fetcher.would_wait(key):
             await fetcher.fetched([key], self._ctx.clock_s() + self._timeout_s)
         merged = self._stores.known(key)
         for node, clock in clocks.items():
-            if not merged.clock().covers(held_clock(clock)):
+            if not merged.clock().covers(held_clock(clock.data)):
                 request = ReplicaGet(key, "", False)
                 held = await call(self._send, node, request, self._timeout_s)
                 theirs = theirs.merge(decode_siblings(held.data))
