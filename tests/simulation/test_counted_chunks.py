@@ -25,6 +25,7 @@ from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
 from tests.simulation.test_chunks import KEY, THREE, change, chunks_at, replicas
+from tests.simulation.test_sick_nodes import slow_network
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -168,6 +169,19 @@ def test_a_hint_stays_while_a_node_may_have_its_chunks_and_no_longer():
         assert world.node(holder).stores.hints.has_hint(key)
         world.wipe(other)
         await hints_wait(world)
+
+
+def test_a_hint_does_not_wait_for_a_primary_that_lags():
+    @story(replace(ONLY_HINTS, nodes=5))
+    async def _(world):
+        first, slow, target = replicas(world)
+        await down(world, target)
+        await redis(world, first, HSET)
+        slow_network(world, slow)
+        await until(lambda: slow in world.node(first).view.lagging, within_s=10)
+        await world.start(target)
+        await until(lambda: target in world.node(first).view.reachable, within_s=5)
+        await until(lambda: not hints(world, KEY), within_s=ONLY_HINTS.settings.replica_timeout_s)
 
 
 def test_below_level_5_no_hint_has_a_head():

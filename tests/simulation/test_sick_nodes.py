@@ -9,8 +9,12 @@ import pytest
 from chaos.simulation.links import Weather
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
-from dynamo.core.ids import Key, encode_key
+from dynamo.core.dumps.contents import PageGiven
+from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.quorum import WriteQuorum
+from tests.simulation.support.asking import put
 from tests.simulation.support.redis_clients import Error, send
+from tests.simulation.support.restoring import dumped
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 from tests.simulation.test_costs import HttpSocket
@@ -131,6 +135,32 @@ def test_if_all_are_slow_none_lags(sickness):
             await asyncio.sleep(0.5)
             assert not any(lagging(world))
         await write
+
+    in_world(1, OPTIONS, scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_needed", [False, True])
+def test_a_restore_waits_for_a_lagging_primary_only_if_its_quorum_needs_it(is_needed):
+    async def scenario(world):
+        await world.start_all()
+        await send(world, "n2", *[f"RPUSH k{at} {'x' * 5000}" for at in range(2)])
+        await put(world, "n2", plain := Key(b"default", b"b", b"k"), "x", WriteQuorum(n=3, w=3))
+        dump = await dumped(world, "n2")
+        await send(world, "n2", "FLUSHDB")
+        await world.ask("n2", lambda api: api.buckets.flush(Bucket(*plain[:2])))
+        slow_disk(world, "n1", 0.6)
+        await send(world, "n2", "SET other 1")
+        await until(lambda: all(lagging(world)), within_s=10)
+        if is_needed:
+            world.crash("n3")
+            await until(lambda: "n3" not in world.node("n2").view.reachable, within_s=10)
+        began_s = world.loop.time()
+        for page in dump[1]:
+            given = PageGiven(dump[0].origin, page.keys, page.states, True, page.pieces)
+            await world.ask("n2", lambda api, given=given: api.dumps.restore(given))
+        assert (world.loop.time() - began_s > 0.5) == is_needed
+        assert await send(world, "n2", "LLEN k0", "LLEN k1") == [1, 1]
 
     in_world(1, OPTIONS, scenario)
 

@@ -103,18 +103,19 @@ class DumpedChunks:
     async def restore(self, pieces: Sequence[TriePiece]) -> None:
         """Store and pin dumped chunks at their keys' primaries.
 
-        A primary that misses some gets them later, when the key itself is restored.
+        A primary that lags or misses some gets them later, when the key itself is restored.
 
         Raises:
             BadRequest: a piece is malformed.
             DynamoError: less than half of the primaries in reach have stored one.
         """
-        errors: list[DynamoError] = []
+        view, errors = self._view, list[DynamoError]()
 
         async def work(left: Iterator[list[TriePiece]]) -> None:
             while not errors and (own := next(left, None)):
                 key = own[0].key
-                nodes = [one for one in self._view.primaries(key) if one in self._view.reachable]
+                nodes = [one for one in view.primaries(key) if one in view.reachable]
+                nodes = [one for one in nodes if one not in view.lagging] or nodes
                 failed = [*filter(None, await asyncio.gather(*(self._give(n, own) for n in nodes)))]
                 if not nodes or 2 * len(failed) > len(nodes):
                     errors.extend(failed or [NotReady("no primary of a key can be reached")])

@@ -86,7 +86,8 @@ class HeadHints(Part):
     async def _current(self, node: NodeId, target: NodeId, key: bytes) -> tuple[Siblings, Siblings]:
         """The state to send, and the one that `node` holds."""
         view, primaries = self._view, self._view.primaries(key)
-        asked = filter(view.reachable.__contains__, primaries)
+        # Waiting for a primary that lags would use up the time that `deliver` has.
+        asked = filter((view.reachable - (view.lagging - {view.me, node})).__contains__, primaries)
         replies = await call_all(
             self._send, dict.fromkeys(asked, ReplicaGet(key, "", False)), self._timeout_s
         )

@@ -2,7 +2,7 @@
 
 Only primaries count towards W, and no hints are kept: a restore would fill their space, and
 anti-entropy brings the keys to a replica that is down. Each page waits for all primaries that can
-be reached, so that the slowest does not fall behind.
+be reached, so that the slowest does not fall behind. One that lags is left out if W allows.
 
 A data type is restored by an update instead if its key has an order, so that no write comes between
 the decision and its result. The same goes for large collections whose members must be compared.
@@ -180,7 +180,10 @@ class DumpRestorer:
             raise UnknownBucketType(bucket_type)
         quorum = dataclasses.replace(properties.write_quorum(), sloppy=False)
         route = self._view.route(key, quorum.n, sloppy=False)
-        nodes = [slot.node for slot in route.slots]
+        quick = [slot for slot in route.slots if slot.node not in self._view.lagging]
+        tally = Tally(quorum, quick, route.preference.sets, route.preference.machines)
+        slots = route.slots if tally.verdict is QuorumVerdict.LOST else quick
+        nodes = [slot.node for slot in slots]
         read = dataclasses.replace(properties.read_quorum(), sloppy=False)
         is_ordered = (bucket_type, bucket) in self._modes.ordered
         return _RestoreGroup(
