@@ -13,10 +13,11 @@ is refused at once. Three situations look like overload and are not:
   node's capacity only during an overload; at other times it shows the demand.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 BEAT_S: Final = 0.05
-"""How often the lag of the event loop is measured."""
+"""How often the lag of the event loop is measured, unless the node is idle."""
 
 LATE_S: Final = 0.005
 """An event loop with more average lag than this is saturated.
@@ -48,6 +49,7 @@ class Admission:
         in_flight: requests that have begun and not ended.
         in_flight_max: the fixed limit.
         limit: the limit now, at most `in_flight_max`.
+        on_request: if set, it is called when a request ends an idle time.
     """
 
     def __init__(self, *, in_flight_max: int, queue_s_max: float) -> None:
@@ -60,6 +62,7 @@ class Admission:
         self.in_flight = 0
         self.in_flight_max = in_flight_max
         self.limit = in_flight_max
+        self.on_request: Callable[[], None] | None = None
         self._queue_s_max = queue_s_max
         self._burst_s_max = BURST_QUEUES * queue_s_max
         # How many requests the node can serve within `queue_s_max`.
@@ -81,11 +84,18 @@ class Admission:
         """Whether the fixed limit is reached, so that all requests are refused."""
         return self.in_flight >= self.in_flight_max
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether all load has passed, so that the limit can stay until the next request."""
+        return not self.in_flight and self._late_s <= LATE_S and self._done_per_s * BEAT_S < 1
+
     def begin(self, requests: int = 1) -> None:
         """Count requests that were admitted."""
         self.in_flight += requests
         if self.in_flight > self._peak_in_flight:
             self._peak_in_flight = self.in_flight
+            if self.on_request is not None:
+                self.on_request()
 
     def end(self, requests: int = 1) -> None:
         """Count the end of admitted requests, whether they succeeded or not."""

@@ -29,10 +29,13 @@ from dynamo.api.readiness import Readiness
 from dynamo.api.scripts import Scripts
 from dynamo.api.users import UserAdmin
 from dynamo.node.node import Node
+from dynamo.process.ticks import until_tick_s
 from dynamo.tls.certificates import Certificates
 
 _LARGEST_AT_ONCE_MIN: Final = 4
 """The memory limit holds at least this many objects of the largest size."""
+
+_IDLE_TICK_S: Final = 0.5
 
 
 class Api:
@@ -150,12 +153,17 @@ class Api:
 
     def start(self) -> None:
         """Start measuring the lag of the event loop, which admission control uses."""
+        self._stop_ticks()
         loop = asyncio.get_running_loop()
         self._tick_timer = loop.call_later(BEAT_S, self._on_tick, loop.time())
 
     def stop(self) -> None:
         """Stop measuring lag and hashing passwords."""
         self._passwords.close()
+        self._stop_ticks()
+
+    def _stop_ticks(self) -> None:
+        self.admission.on_request = None
         if self._tick_timer is not None:
             self._tick_timer.cancel()
 
@@ -164,3 +172,12 @@ class Api:
         self.start()
         self.admission.update_limit(now_s - since_s)
         self._node.statistics.last_minute.take_sample(now_s)
+        if self.admission.is_idle:
+            self._stop_ticks()
+            self._on_idle_tick()
+
+    def _on_idle_tick(self) -> None:
+        """Keep only the statistics up to date, until the next request."""
+        loop, self.admission.on_request = asyncio.get_running_loop(), self.start
+        self._tick_timer = loop.call_later(until_tick_s(_IDLE_TICK_S), self._on_idle_tick)
+        self._node.statistics.last_minute.take_sample(loop.time())

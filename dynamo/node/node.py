@@ -25,6 +25,7 @@ from dynamo.node.context import new_context
 from dynamo.node.membership.copies import check_old_address, forget_originals
 from dynamo.node.placement.planner import Planner
 from dynamo.node.tasks import woken
+from dynamo.process.ticks import until_tick_s
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
@@ -266,7 +267,7 @@ class Node(Assembly):
                 for server in self.servers:
                     await server.start()
                 self.is_withdrawn = False
-            await asyncio.sleep(CHECK_S)
+            await asyncio.sleep(until_tick_s(CHECK_S))
 
     async def drain(self) -> None:
         """Send the clients away, and only then stop serving. Every planned stop begins so."""

@@ -29,7 +29,7 @@ from dynamo.rpc.peers import Peers
 log = logging.getLogger(__name__)
 
 CHECKS_PER_INTERVAL = 5
-"""How often per heartbeat interval the peers are checked, so that a failure is noticed sooner."""
+"""How often per heartbeat interval a silent peer is checked, to notice its failure sooner."""
 
 PEERS_PER_INTERVAL = 16
 TURN_INTERVALS_MAX = 8
@@ -88,8 +88,7 @@ class Heartbeats(Part):
         checks_left = CHECKS_PER_INTERVAL
         while checks_left:
             self.check()
-            # If no peer owes an answer, none can become suspect within this interval.
-            checks = checks_left if self._idle_peers >= peers else 1
+            checks = 1 if self._is_suspicion_near() else checks_left
             checks_left -= checks
             pause_s = checks * self._interval_s / CHECKS_PER_INTERVAL
             began_s = self._clock_s()
@@ -98,6 +97,15 @@ class Heartbeats(Part):
             if overslept_s > self._interval_s:
                 log.warning("this node was paused", extra={"for_s": round(overslept_s, 2)})
                 self._detector.paused(overslept_s)
+
+    def _is_suspicion_near(self) -> bool:
+        """Whether a peer would be suspect if it stayed silent for this interval and the next.
+
+        The second interval allows for a pause of this node that is too short to be noticed.
+        """
+        detector, then_s = self._detector, self._clock_s() + 2 * self._interval_s
+        owing = self._view.peers() - self._idle_peers
+        return any(detector.phi(node, then_s) >= detector.suspect_phi for node in owing)
 
     def round_trip_s(self) -> float:
         """The time in which half of the reachable peers answer: with this node, a majority."""

@@ -29,6 +29,7 @@ from dynamo.node.membership.copies import explain_copy
 from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Job, Part
+from dynamo.process.ticks import until_tick_s
 from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
@@ -106,7 +107,7 @@ class OwnRecord(Part):
         return {"own record": self._check_again}
 
     async def _check_again(self) -> None:
-        await asyncio.sleep(CHECK_S)
+        await asyncio.sleep(until_tick_s(CHECK_S))
         self.check()
 
     @property

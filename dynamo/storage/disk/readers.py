@@ -11,12 +11,17 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
+from dynamo.process.ticks import until_tick_s
+
 THREADS: Final = 16
 """The most concurrent reads. Threads are started on demand."""
 
 _READS_MAX: Final = 4096
 
 _SAMPLE_S: Final = 0.05
+_QUIET_SAMPLE_S: Final = 0.5
+"""The length of a sample after a second without a fault, so that an idle node can sleep."""
+
 _FAULTS_MIN: Final = 4
 """Major faults in one sample that make the store cold.
 
@@ -37,15 +42,18 @@ class ReaderThreads:
         self._loop = asyncio.get_running_loop()
         self._threads = ThreadPoolExecutor(THREADS, "read")
         self._reads = 0
-        self._cold_until_s = -math.inf
+        self._cold_until_s = self._quiet_from_s = -math.inf
         self._timer = self._loop.call_later(_SAMPLE_S, self._sample_page_faults, _major_faults())
 
     def _sample_page_faults(self, faults_before: int) -> None:
         faults, now_s = _major_faults(), self._loop.time()
         if faults - faults_before >= _FAULTS_MIN:
             self._cold_until_s = now_s + _COLD_S
+        if faults > faults_before:
+            self._quiet_from_s = now_s + _COLD_S
         self._set_cold(now_s < self._cold_until_s)
-        self._timer = self._loop.call_later(_SAMPLE_S, self._sample_page_faults, faults)
+        sample_s = _SAMPLE_S if now_s < self._quiet_from_s else until_tick_s(_QUIET_SAMPLE_S)
+        self._timer = self._loop.call_later(sample_s, self._sample_page_faults, faults)
 
     def run(self, read: Callable[[], _T], on_done: Callable[[_T | None], None]) -> None:
         """Call `on_done` with the result; with None if the read fails, or too many wait."""

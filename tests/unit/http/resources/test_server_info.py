@@ -2,8 +2,9 @@ import asyncio
 import json
 
 from dynamo.api import api
+from dynamo.api.admission import Admission
 from dynamo.node.reports.last_minute import LastMinute
-from tests.unit.http.nodes import add_members, running
+from tests.unit.http.nodes import add_members, running, until
 from tests.unit.http.talk import talking
 
 K = "/buckets/b/keys/k"
@@ -66,6 +67,17 @@ async def test_a_server_that_runs_looks_at_what_is_counted(node, monkeypatch):
     monkeypatch.setattr(api, "BEAT_S", 0.001)
     async with talking(node), asyncio.timeout(10):
         await looked.wait()
+
+
+async def test_an_idle_server_measures_its_lag_again_at_the_next_request(node, monkeypatch):
+    beats = []
+    monkeypatch.setattr(Admission, "update_limit", lambda self, elapsed_s: beats.append(self))
+    monkeypatch.setattr(api, "BEAT_S", 0.001)
+    async with talking(node) as talk:
+        await until(lambda: beats and beats[0].on_request)
+        beats.clear()
+        await talk.get("/buckets/b/keys/k")
+        await until(lambda: beats)
 
 
 async def test_a_node_that_refills_answers_pings_and_is_not_ready(node, talk):

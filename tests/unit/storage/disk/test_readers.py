@@ -20,3 +20,19 @@ def test_many_page_faults_make_a_store_cold_for_a_second_and_few_do_not(monkeypa
         return seen
 
     assert simulate(main, limit_s=10) == [False, True, True, False]
+
+
+def test_a_quiet_store_is_sampled_rarely_and_found_cold_within_half_a_second(monkeypatch):
+    faults, told = [0], []
+    monkeypatch.setattr(readers, "_major_faults", lambda: faults[0])
+
+    async def main(loop):
+        reading = readers.ReaderThreads(told.append)
+        await asyncio.sleep(5.01)
+        assert len(told) <= 11
+        faults[0] += 100
+        await asyncio.sleep(0.5)
+        reading.close()
+
+    simulate(main, limit_s=10)
+    assert told[-1]
