@@ -33,16 +33,17 @@ def share_of(outcomes: Iterable[tuple[Hashable, bool]]) -> Share:
     share = hits.total() / count if count else 0.0
     if keys < 2:
         return Share(100 * share, (0.0, 100.0))
-    if share in (0, 1):
-        # No variance was seen, but a kind of key that was not drawn might always differ.
-        effective, half_step = count**2 / sum(total**2 for total in totals.values()), 0.0
-    else:
+    quantile = _student(keys - 1)
+    # A kind of key that was not drawn might always differ, however little variance was seen.
+    _, unseen = _wilson(0.0, count**2 / sum(total**2 for total in totals.values()), quantile)
+    low, high = min(share, 1 - unseen), max(share, unseen)
+    if 0 < share < 1:
         residuals = sum((hits[key] - share * total) ** 2 for key, total in totals.items())
         variance = residuals / count**2 * keys / (keys - 1)
         effective = min(count, share * (1 - share) / variance) if variance else count
         half_step = 0.5 / effective  # the correction for continuity
-    low, _ = _wilson(max(0.0, share - half_step), effective, _student(keys - 1))
-    _, high = _wilson(min(1.0, share + half_step), effective, _student(keys - 1))
+        low = min(low, _wilson(max(0.0, share - half_step), effective, quantile)[0])
+        high = max(high, _wilson(min(1.0, share + half_step), effective, quantile)[1])
     return Share(100 * share, (100 * low, 100 * high))
 
 

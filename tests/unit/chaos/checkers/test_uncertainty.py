@@ -28,6 +28,11 @@ def test_more_requests_for_the_same_keys_do_not_narrow_what_the_keys_decide():
     assert share_of(many).interval == pytest.approx(share_of(few).interval)
 
 
+def test_one_failure_does_not_lower_the_upper_bound():
+    none, one = ([(n % 16, n < failures) for n in range(64)] for failures in (0, 1))
+    assert share_of(one).interval[1] >= share_of(none).interval[1]
+
+
 def test_more_keys_narrow_it():
     low, high = share_of((key, key % 2 == 0) for key in range(1000)).interval
     assert 46 < low < 50 < high < 54
