@@ -22,6 +22,7 @@ from dynamo.core.ids import Key
 from dynamo.errors import DynamoError
 from dynamo.resp.commands.command import RedisClient
 from dynamo.resp.session import RedisSession
+from dynamo.storage.memory_engine import Disk
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.reference import (
@@ -180,6 +181,10 @@ def _reply(lines):
 
 def _change(key, update, asked, api):
     return api.datatypes.change(key, update, asked, 0.5, return_content=True)
+
+
+def _has_space(disk):
+    return not disk.full and disk.bytes_max == Disk().bytes_max
 
 
 def digits(number):
@@ -535,11 +540,13 @@ class RedisClients:
             w = 1 + commands.has_wrong_clock
             asked = RequestOptions(w=w, dw=1, pw=1, ttl_s=0 if is_last else ttl_s)
             update = Update((AddInteger(Kind.COUNTER, 4**n),))
-            change.process, began_s = world.machines[at].process, world.loop.time()
+            machine, began_s = world.machines[at], world.loop.time()
+            change.process, change.has_own_copy = machine.process, _has_space(machine.disk)
             try:
                 asking = world.ask(at, partial(_change, key, update, asked))
                 content = (await asyncio.wait_for(asking, 0.6)).content
                 change.shown = frozenset(digits(content.value if content else 0))
+                change.has_own_copy &= _has_space(machine.disk)
                 change.is_healthy = world.service.state(at, began_s, 0) == HEALTHY
                 change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, world.true_s()
             except DynamoError as error:
@@ -582,6 +589,9 @@ class RedisClients:
         possible = {
             item for one in changes if one.outcome is not Outcome.FAILED for item in one.adds
         }
+        # A node that is short of space deletes an expired key without the replicas out of reach.
+        if world.counted()["expired_keys_replaced"]:
+            changes = [one for one in changes if one.is_healthy]
         kept = kept_alive(changes, self._commands.error_s)
         self.counts["sliding increments"] += len(kept)
         for rule, items in ("slid away", kept - shown), ("definite", shown - possible):

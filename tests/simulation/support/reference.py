@@ -68,16 +68,19 @@ class Extension(Change):
     Attributes:
         shown: the items of its reply.
         process: of the primary that was asked.
+        has_own_copy: whether that had free space. Otherwise only other nodes may have stored it.
         is_healthy: whether nothing had failed for a while.
     """
 
     shown: frozenset = frozenset()
     process: object = None
+    has_own_copy: bool = True
     is_healthy: bool = False
 
     def extends(self, earlier):
         """Whether it must have seen an earlier one, or has found the same incarnation."""
-        if self.process is earlier.process or self.is_healthy or earlier.adds <= self.shown:
+        is_in_own_copy = self.process is earlier.process and earlier.has_own_copy
+        if is_in_own_copy or self.is_healthy or earlier.adds <= self.shown:
             return True
         return self._oldest == earlier._oldest
 
