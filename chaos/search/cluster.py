@@ -140,6 +140,7 @@ class SimulatedCluster(FaultCalls[SimulatedFault]):
     ) -> None:
         self.nodes: list[str] = list(world.names)
         self._app, self._control, self._injector = app, control, injector
+        self._calls: list[Coroutine[Any, Any, Any]] = []
 
     def __repr__(self) -> str:
         return f"<{len(self.nodes)} simulated nodes>"
@@ -167,13 +168,25 @@ class SimulatedCluster(FaultCalls[SimulatedFault]):
         """
         return self._app.beside(self._one(node))
 
-    async def under_faults(self, *work: Awaitable[Any]) -> Any:  # noqa: ANN401  that of the work
+    def under_faults(self, *work: Awaitable[Any]) -> Coroutine[Any, Any, Any]:
         """Run coroutines side by side under the faults of this run.
 
         Returns:
             The result of the coroutine, or a list for several; once all faults have ended, the
             hints are delivered and all replicas are equal.
         """
+        self._calls.append(self._under_faults(work))
+        return self._calls[-1]
+
+    def require_awaited(self) -> None:
+        """Raises `SettingError` if a call of `under_faults` was never awaited."""
+        __tracebackhide__ = True
+        for call in self._calls:
+            if inspect.getcoroutinestate(call) == inspect.CORO_CREATED:
+                call.close()
+                raise SettingError("the work never ran; write `await` before under_faults")
+
+    async def _under_faults(self, work: Sequence[Awaitable[Any]]) -> Any:  # noqa: ANN401
         __tracebackhide__ = True
         try:
             if not work or not all(map(inspect.isawaitable, work)):

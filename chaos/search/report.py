@@ -186,6 +186,12 @@ def _advice(finding: Finding) -> str:
     run = finding.run
     if not finding.repeats:
         return f"Two runs with the same faults differed, so a replay may too. {WHY_RUNS_DIFFER}"
+    has_worked = len(run.works_s) > len(run.recoveries) and run.works_s[-1][1] < run.ended_s
+    if has_worked and run.place[0] in ("Hang", "ClusterError"):
+        return (
+            "The work had ended, and the nodes had not recovered. Unless a task of the application"
+            " goes on writing or timeout_s is too short, that is a bug of the store."
+        )
     is_in_work = bool(run.works_s) and run.works_s[-1][1] > run.ended_s - 1
     has_failed = any(not request.is_answered for request in run.met[-3:])
     if is_in_work and has_failed and run.place[0] not in ("AssertionError", "Failed", "Hang"):
@@ -211,7 +217,7 @@ def _on_real_nodes(finding: Finding) -> Iterator[str]:
         if finding.fails_throughout
         else f"only {which} of the timeline"
     )
-    yield "Try it on real nodes:\n"
+    yield "Try it on real nodes, with a plugin such as pytest-asyncio:\n"
     yield f"    async with {calls}:"
     yield f"        ...  # {what}"
     yield "    await dynamo_cluster.recover()"

@@ -17,9 +17,11 @@ from chaos.errors import SettingError
 from chaos.search.cases import Case, Run
 from chaos.search.cluster import Injector, SimulatedCluster
 from chaos.search.control import WorldControl
+from chaos.simulation.ambient import replaced
 from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.loop import SimulationStuck, VirtualLoop, simulate
+from chaos.simulation.process import process_of
 from chaos.simulation.requests import RequestLog
 from chaos.simulation.seal import Escaped
 from chaos.simulation.world import Options, World, unhurried
@@ -101,7 +103,9 @@ async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run
         limit = asyncio.timeout(timeout_s)
         try:
             async with limit:
-                await test(SimulatedCluster(world, app, control, injector))
+                with _unheard_errors_raised(world):
+                    await test(cluster := SimulatedCluster(world, app, control, injector))
+                cluster.require_awaited()
         except (KeyboardInterrupt, SystemExit, GeneratorExit):
             raise
         except BaseException as raised:  # pytest's own failures are no `Exception`
@@ -123,6 +127,39 @@ async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run
             place=_place_of(error) if error else (),
             digest=world.trace.digest()[:_DIGEST_CHARS],
         )
+
+
+@contextmanager
+def _unheard_errors_raised(world: World) -> Iterator[None]:
+    """Raises what ended a task or callback of the application, if nobody has retrieved it.
+
+    asyncio would only log that, and the log of a run that passes is not shown.
+    """
+    __tracebackhide__ = True
+    loop, create, report = world.loop, world.loop.create_task, world.loop.call_exception_handler
+    tasks: list[asyncio.Task[Any]] = []
+    errors: list[BaseException | None] = []
+
+    def create_task(*arguments: Any, **options: Any) -> asyncio.Task[Any]:  # noqa: ANN401
+        process = process_of(task := create(*arguments, **options))
+        if process is None or process.name not in world.machines:
+            tasks.append(task)
+        return task
+
+    def on_unheard(context: dict[str, Any]) -> None:
+        errors.append(context.get("exception"))
+        report(context)
+
+    with (
+        replaced(loop, "create_task", create_task),
+        replaced(loop, "call_exception_handler", on_unheard),
+    ):
+        yield
+    errors += [task.exception() for task in tasks if task._log_traceback]
+    for error in errors:
+        if error is not None and _place_of(error)[1:]:  # else it is a library's own affair
+            error.add_note("This ended a task or callback, and nobody retrieved it.")
+            raise error
 
 
 def _place_of(error: BaseException) -> tuple[str, ...]:

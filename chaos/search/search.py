@@ -160,3 +160,9 @@ def _require_work(calm: Run) -> None:
             "the work given to under_faults sent no request to a node, so it cannot meet a fault;"
             " move the requests into that coroutine"
         )
+    if not calm.spans and all(not one.is_answered or one.answer[:4] == "400 " for one in calm.work):
+        first = calm.work[0]
+        raise SettingError(
+            "every request of the work fails even without a fault, so a search would prove nothing;"
+            f" the first is {first.text} -> {first.answer}"
+        )

@@ -148,7 +148,7 @@ class _Message:
     def on_message_complete(self) -> None:
         body = self._body
         with suppress(zlib.error):  # it is not compressed
-            body = zlib.decompressobj(_GZIP).decompress(body, _BODY_BYTES_MAX)
+            body = zlib.decompressobj(_GZIP).decompress(body, _BODY_BYTES_MAX) or body
         self._on_whole(self._url, body if len(body) < _BODY_BYTES_MAX else b"")
         self._url = self._body = b""
 

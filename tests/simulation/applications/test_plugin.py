@@ -35,8 +35,12 @@ class TestInClass:
     def named(self):
         self.name = "b"
 
+    def setup_method(self):
+        self.unused = [True]
+
     @pytest.mark.dynamo_faults(seeds=2, nodes=3, faults=["delay"])
     async def test_each_run_has_new_fixtures(self, dynamo_simulation, client, seen):
+        assert self.unused.pop()
         assert not seen and events.count("set up") == events.count("torn down") + 1
         seen.append(await dynamo_simulation.under_faults(client.bucket(self.name).get("k")))
 
@@ -110,6 +114,9 @@ def test_the_examples_find_each_mistake_and_replay_it_in_another_process(tmp_pat
     replayed = pytest_in(ROOT, *command, *cache, PYTHONHASHSEED="2")
     assert "1 failed" in replayed
     assert "Its trace is the recorded one." in replayed
+
+    missed = pytest_in(ROOT, command[0], "--dynamo-replay=0: kill n1 at 999 for 1s", *cache)
+    assert "the replay passed, in which 0 requests met a fault" in missed
 
     again = pytest_in(ROOT, command[0], *cache)
     assert "as in the last session" in again

@@ -10,6 +10,7 @@ import redis.asyncio as redis
 
 from chaos.errors import SettingError
 from chaos.search.cases import parse_replay
+from chaos.search.control import WorldControl
 from chaos.search.report import WHY_RUNS_DIFFER, failure_report
 from chaos.search.running import Hang, run_once
 from chaos.search.search import Search, SearchSettings
@@ -142,6 +143,54 @@ def test_work_without_a_request_is_no_pass():
 
     with pytest.raises(SettingError, match="no request"):
         search_of(test).first_failure()
+
+
+def test_work_whose_requests_are_all_invalid_is_no_pass():
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            with suppress(DynamoError):
+                await cluster.under_faults(client.bucket("b").put("k", b"v", w=7))
+
+    with pytest.raises(SettingError, match=r"even without a fault.*PUT b/k\?w=7 v -> 400"):
+        search_of(test, seeds=1).first_failure()
+
+
+def test_work_that_is_not_awaited_is_no_pass():
+    async def test(cluster):
+        cluster.under_faults(asyncio.Future())
+
+    assert "write `await`" in str(run(test).error)
+
+
+@pytest.mark.parametrize("where", ["task", "callback", "awaited task"])
+def test_an_error_that_nobody_retrieves_fails_the_run(where):
+    kept = []
+
+    async def divide():
+        return 1 / 0
+
+    async def test(cluster):
+        if where == "callback":
+            asyncio.get_running_loop().call_soon(lambda: 1 / 0)
+        else:
+            kept.append(asyncio.create_task(divide()))
+        await asyncio.sleep(0.01)
+        if where == "awaited task":
+            await asyncio.gather(*kept, return_exceptions=True)
+
+    assert run(test).place[:1] == (() if where == "awaited task" else ("ZeroDivisionError",))
+
+
+def test_nodes_that_do_not_recover_are_not_blamed_on_the_application(monkeypatch):
+    monkeypatch.setattr(WorldControl, "_are_hints_delivered", lambda _: False)
+
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            await cluster.under_faults(client.bucket("b").get("k"))
+
+    search = search_of(test, timeout_s=1)
+    finding = search.examine(search.first_failure())
+    assert "a bug of the store" in " ".join(failure_report(finding, search.tally, "test").split())
 
 
 def test_seeds_whose_faults_meet_no_request_are_no_pass():
