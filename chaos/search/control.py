@@ -88,6 +88,7 @@ class WorldControl:
         self.faults.end(VERBS)
         await self.repaired()
         await self._until(lambda: not world.unwell(), "the nodes do not agree on the cluster")
+        await self._until(self._know_the_time, "the nodes do not agree on the time")
         deadline_s = world.loop.time() + _FOLLOWS_S_MAX
         while not await self._are_replicas_equal():
             if world.loop.time() > deadline_s:
@@ -125,6 +126,9 @@ class WorldControl:
             for other in world.names
             if other != node
         )
+
+    def _know_the_time(self) -> bool:
+        return not any(node.time.why_unsynchronised for node in self._world.running())
 
     def _are_hints_delivered(self) -> bool:
         situation = self._situation()

@@ -69,6 +69,20 @@ def test_under_faults_returns_when_all_replicas_have_every_write():
     assert done.recoveries[0][1] > 0
 
 
+def test_under_faults_returns_when_a_node_whose_clock_was_wrong_knows_the_time():
+    async def test(cluster):
+        async with cluster.client("n5") as client:
+
+            async def work():
+                await client.bucket("b").get("k")
+                await asyncio.sleep(2)
+
+            await cluster.under_faults(work())
+            await client.bucket("b").put("k", b"v", ttl_s=20)
+
+    passes(test, "clock n5 -30 at 1 for 15s")
+
+
 def test_a_client_beside_a_node_cannot_fail_over_to_the_other_side():
     async def test(cluster):
         await cluster.split("n1")
