@@ -13,6 +13,9 @@ _BRIEF_SHARE: Final = 0.15
 """Of faults that last only for the next few requests. The others outlast timeouts and detection."""
 
 _LONG_S: Final = (2.0, 2.0, 3.0, 5.0, 5.0, 8.0, 15.0)
+_SPLIT_S: Final = (5.0, 5.0, 8.0)
+"""Both sides go on only once the nodes have noticed the split."""
+
 _ALL_S_MAX: Final = 8.0
 """Once the faults of a seed last this long, further ones are brief. Virtual time costs CPU."""
 
@@ -50,7 +53,9 @@ def _separate_clients(aim: _Aim) -> FaultSpec:
     other = aim.rng.choice([node for node in aim.asked if node != aim.node] or aim.but(aim.node))
     rest = aim.but(aim.node, other)
     count = (len(rest) + aim.rng.randint(0, 1)) // 2
-    return aim.split([aim.node, *aim.rng.sample(rest, count)])
+    sides = [[aim.node, *aim.rng.sample(rest, count)] for _ in range(4)]
+    # A careful client does not update a key without a primary, so each side should have one.
+    return aim.split(max(sides, key=lambda side: 0 < len({*side} & {*aim.primaries}) < 3))
 
 
 def _cut_primaries_off(aim: _Aim) -> FaultSpec:
@@ -76,10 +81,10 @@ def _clock(aim: _Aim) -> FaultSpec:
 
 
 _KINDS: Final[Sequence[tuple[str, int, Callable[[_Aim], FaultSpec]]]] = (
-    ("split", 9, _separate_clients),
+    ("split", 12, _separate_clients),
     ("split", 3, _cut_primaries_off),
     ("split", 1, _isolate),
-    ("lose-replies", 7, lambda aim: FaultSpec("lose-replies", ((aim.node,),))),
+    ("lose-replies", 8, lambda aim: FaultSpec("lose-replies", ((aim.node,),))),
     ("pause", 2, lambda aim: FaultSpec("pause", (aim.victims(),))),
     ("kill", 2, lambda aim: FaultSpec("kill", (aim.victims(),))),
     ("cut", 1, _cut_one_way),
@@ -110,7 +115,7 @@ def draw(
             needed_s = (last.ended_s or last.sent_s) - work[at].sent_s
             lasts_s = next((one for one in DURATIONS_S if one > needed_s), DURATIONS_S[-1])
         else:
-            lasts_s = rng.choice(_LONG_S)
+            lasts_s = rng.choice(_SPLIT_S if verb == "split" else _LONG_S)
         is_before = not is_of_reply and rng.random() < _BEFORE_WORK_SHARE
         faults.append(TimedFault(spec, 0 if is_before else at + 1, lasts_s))
     return Case(seed, tuple(sorted(faults, key=lambda fault: fault.at)))
