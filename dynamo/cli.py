@@ -4,13 +4,14 @@ Commands import their modules when they run. A node should serve within two seco
 memory, and it needs neither terminal tables nor an HTTP client.
 """
 
-import asyncio
 import errno
 import gc
 import os
 import pkgutil
 import sys
 import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -80,7 +81,8 @@ class Commands(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in _DECLARED_IN:
-            return cast(click.Command, pkgutil.resolve_name(_DECLARED_IN[cmd_name]))
+            with _importing():
+                return cast(click.Command, pkgutil.resolve_name(_DECLARED_IN[cmd_name]))
         if cmd_name == "flush" and not ctx.resilient_parsing:
             ctx.fail("No such command 'flush'. To remove all keys, use `dynamo bucket flush`.")
         return super().get_command(ctx, cmd_name)
@@ -111,6 +113,19 @@ class Commands(click.Group):
             _discard_output()
             click.echo(f"Error: cannot write the output: {error.strerror}", err=True)
             raise SystemExit(1) from error
+
+
+@contextmanager
+def _importing() -> Iterator[None]:
+    """Keep the garbage collector away from modules, which last as long as the process."""
+    modules = len(sys.modules)
+    gc.disable()
+    try:
+        yield
+    finally:
+        if len(sys.modules) > modules:
+            gc.freeze()
+        gc.enable()
 
 
 def _warning_line(message: Warning | str, *where: object, **more: object) -> str:
@@ -226,6 +241,8 @@ def up(
     all, with exit status 0, and the next start continues with their data. A node that dies is not
     restarted; the command that starts it again is shown.
     """
+    import asyncio
+
     from dynamo.commands.up import run_up
     from dynamo.local.cluster import LocalCluster
     from dynamo.settings import load_shared
@@ -287,12 +304,10 @@ def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int |
 
         supervise(config, processes, stop_on_eof=stop_on_eof)
         return
-    gc.disable()  # garbage collection would only slow down the imports
-    from dynamo.serve import serve as run_node
-    from dynamo.serve import serve_supervised
+    with _importing():
+        from dynamo.serve import serve as run_node
+        from dynamo.serve import serve_supervised
 
-    gc.freeze()
-    gc.enable()
     if process and processes:
         raise SystemExit(serve_supervised(config, process, processes))
     run_node(config, stop_on_eof=stop_on_eof)
