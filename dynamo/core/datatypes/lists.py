@@ -13,6 +13,7 @@ from typing import Final
 
 from dynamo.core.datatypes.content import POSITION_BYTES, ContentNode, Kind, Text
 from dynamo.core.datatypes.editor import Editor
+from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.members.order import MemberOrder
 from dynamo.core.datatypes.members.queries import SELECTED_MAX, EqualTo, Ranks
 from dynamo.core.datatypes.members.searching import equal_elements
@@ -55,10 +56,12 @@ class ListEditor(Editor):
                     return Result(self._push(texts, at_end=at_end))
             case _ if not root.children:
                 pass
+            case Pop(count=1, takes_highest=at_end):
+                return self._take(self._end_name(root, at_end=at_end))
             case Pop():
                 return self._pop(operation)
             case Rotate():
-                return self._rotate(operation)
+                return self._rotate(root, operation)
             case InsertElement():
                 return Result(self._insert(root, operation))
             case SetElement(index, text):
@@ -78,23 +81,32 @@ class ListEditor(Editor):
 
     def positioned(self, texts: Sequence[bytes], *, at_end: bool) -> tuple[int, dict[bytes, bytes]]:
         """The list's current length, and a map from new position to text for a push of `texts`."""
-        order, step, first = self._list_order(), 1 if at_end else -1, FIRST_POSITION
-        if order:
-            first = int.from_bytes(_name_at(order, -1 if at_end else 0)[:POSITION_BYTES]) + step
+        root, step, first = self._find(Kind.LIST), 1 if at_end else -1, FIRST_POSITION
+        if length := len(root.children):
+            first = int.from_bytes(self._end_name(root, at_end=at_end)[:POSITION_BYTES]) + step
         if first + step * len(texts) not in _POSITIONS:
             raise BadRequest(_NO_POSITION_LEFT)
         names = ((first + step * at).to_bytes(POSITION_BYTES) for at in range(len(texts)))
-        return len(order), dict(zip(names, texts, strict=True))
+        return length, dict(zip(names, texts, strict=True))
 
-    def _rotate(self, rotate: Rotate) -> Result:
+    def _end_name(self, root: ContentNode, *, at_end: bool) -> bytes:
+        if type(children := root.children) is ChunkedMembers:
+            return children.end_name(at_end=at_end)
+        self.ranked += len(children)
+        return max(children) if at_end else min(children)
+
+    def _take(self, name: bytes) -> Result:
+        element = packed(Kind.LIST, {name: self._find(Kind.LIST).children[name]})
+        return Result(self._remove(Remove(Kind.LIST, (name,))), element)
+
+    def _rotate(self, root: ContentNode, rotate: Rotate) -> Result:
         """Pop an element and push it to the same list.
 
         The push comes first, so that a list of one element is never empty, and keeps its expiry.
         """
-        name = _name_at(self._list_order(), -1 if rotate.from_end else 0)
-        element = self._find(Kind.LIST).children[name]
-        self._push([element.text], at_end=rotate.to_end)
-        return Result(self._remove(Remove(Kind.LIST, (name,))), packed(Kind.LIST, {name: element}))
+        name = self._end_name(root, at_end=rotate.from_end)
+        self._push([root.children[name].text], at_end=rotate.to_end)
+        return self._take(name)
 
     def _insert(self, root: ContentNode, insert: InsertElement) -> int:
         if not (found := equal_elements(root, EqualTo(Kind.LIST, insert.pivot, count=1))):

@@ -40,6 +40,7 @@ SCORE_BYTES: Final = 8
 NAMED_MAX: Final = 30_000
 
 _CHANGE_STEPS: Final = 10
+_OPEN_MAX: Final = 128  # `end_name` looks at each open member
 _CLAIMED, _CONTESTED = b"\0", b"\1"
 _DOUBLE: Final = struct.Struct(">d")
 _SIGN, _ALL_BITS = 2**63, 2**64 - 1
@@ -71,6 +72,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         self._open: dict[bytes, ContentNode | None] = {}
         # The trie key and stored value of each member that was looked up.
         self._stored: dict[bytes, tuple[bytes, bytes | None]] = {}
+        self._open_at_ends = [0, 0]  # so many of the first and of the last stored members are open
 
     @property
     def is_outline(self) -> bool:
@@ -148,6 +150,24 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         for key, value in trie.items_from(self.forest, self.tries.members, rank):
             yield self.name_in(key), decode_member(value)
 
+    def end_name(self, *, at_end: bool) -> bytes:
+        """The first or last name of a list that is not empty.
+
+        Unlike access by rank, it needs no flush, so a run of pushes and pops makes chunks once.
+        """
+        if len(self._open) > _OPEN_MAX:
+            self.flush()
+        names = [name for name, node in self._open.items() if node is not None]
+        count = trie.count_of(root := self._tries.members)
+        while (skipped := self._open_at_ends[at_end]) < count:
+            rank = count - 1 - skipped if at_end else skipped
+            name, _ = next(trie.items_from(self.forest, root, rank))
+            if name not in self._open:
+                names.append(name)
+                break
+            self._open_at_ends[at_end] += 1
+        return max(names) if at_end else min(names)
+
     def indexed(self, prefix: bytes) -> list[bytes]:
         """The member names in the index keys that start with `prefix`."""
         forest, index = self.forest, self.tries.index
@@ -200,6 +220,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         new_index = yield from edit_steps(forest, tries.index, index)
         self._tries = Tries(new_members, new_index, tries.origin)
         self._open, self._stored, self._is_all_loaded, self.held_bytes = {}, {}, False, 0
+        self._open_at_ends = [0, 0]
 
     def _index_keys(self, name: bytes, node: ContentNode) -> list[bytes]:
         if self.kind is Kind.ZSET:

@@ -1,6 +1,7 @@
 """The names of inserted elements, and searches that pause."""
 
 from itertools import count
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
@@ -9,6 +10,7 @@ from hypothesis import strategies as st
 from dynamo.core.chunks.forest import ChunksInMemory, Forest, Unfinished
 from dynamo.core.datatypes.content import ContentNode, Kind, Text
 from dynamo.core.datatypes.lists import between
+from dynamo.core.datatypes.members import chunked
 from dynamo.core.datatypes.members.chunked import in_chunks
 from dynamo.core.datatypes.members.queries import EqualTo
 from dynamo.core.datatypes.members.searching import equal_elements
@@ -57,3 +59,24 @@ def test_a_long_search_pauses_and_then_sees_what_has_changed():
     root.children[(7).to_bytes(8)] = element(b"1900")
     forest.begin_attempt()
     assert [one.rank for one in equal_elements(root, query)] == [6, 1899]
+
+
+@given(st.integers(1, 30), st.lists(st.tuples(st.sampled_from("++--f"), st.booleans())))
+def test_the_ends_of_a_large_list_are_found_without_making_chunks(length, changes):
+    names = [(1000 + at).to_bytes(8) for at in range(length)]
+    forest = Forest(ChunksInMemory(), 20)
+    members = in_chunks({name: element(b"x") for name in names}, Kind.LIST, forest)
+    with patch.object(chunked, "edit_steps", wraps=chunked.edit_steps) as edits:
+        for change, at_end in changes[:100]:
+            end = names[-at_end]
+            assert members.end_name(at_end=at_end) == end
+            assert not edits.called
+            if change == "f":
+                members.flush()
+                edits.reset_mock()
+            elif change == "-" and len(names) > 1:
+                del members[end], names[-at_end]
+            else:
+                members[new := (int.from_bytes(end) + 2 * at_end - 1).to_bytes(8)] = element(b"y")
+                names = sorted([*names, new])
+    assert [*members] == names
