@@ -263,26 +263,22 @@ def supersedes(newer: bytes, held: bytes) -> bool:
     If so, `newer` equals the merge of both. This is a fast path that copies nothing, and it also
     returns False if the two states have different actors.
     """
-    is_ahead, values = False, 0
     try:
-        (clock_bytes,) = _length_at(held)
-        at, end = _U32_BYTES, _U32_BYTES + clock_bytes
-        while at < end:
+        end: int = _U32_BYTES + _length_at(held)[0]
+        if newer[:_U32_BYTES] != held[:_U32_BYTES] or newer[:end] == held[:end]:
+            return False
+        for at in range(_U32_BYTES, end, _ENTRY_BYTES):
             actor, counter, live = _entry_at(newer, at)
             known, seen, was_live = _entry_at(held, at)
             if actor != known or not seen <= counter <= _COUNTER_MAX:
                 return False
             if counter - live < seen - was_live:
                 return False
-            is_ahead = is_ahead or counter != seen or live != was_live
-            values += live
-            at += _ENTRY_BYTES
-        while values:
-            at += _U32_BYTES + _length_at(newer, at)[0]
-            values -= 1
+            for _ in range(live):
+                end += _U32_BYTES + _length_at(newer, end)[0]
     except struct.error:
         return False
-    return is_ahead and at == len(newer) and _length_at(newer) == (clock_bytes,)
+    return end == len(newer)
 
 
 def has_one_sibling(encoded: bytes) -> bool:
@@ -357,6 +353,24 @@ def _match_stamped_value(encoded: bytes) -> re.Match[bytes] | None:
         return None
     is_single = at + _U32_BYTES + size == len(encoded) and head < size - _U32_BYTES
     return _STAMPED_HEAD(encoded, at + 8, at + 9 + head) if is_single else None
+
+
+def is_plain(encoded: bytes) -> bool:
+    """Whether a state surely is one live value without expiry, index entries or chunks.
+
+    It decodes nothing, and so also says no to a few such values. Never raises.
+    """
+    try:
+        at = _length_at(encoded)[0] + 12  # the first head, after the clock and three lengths
+        size, head = _lengths_at(encoded, at - 8)
+        if at + size - _U32_BYTES != len(encoded):
+            return False
+        end = at + head
+        if encoded[at] != _LONG:
+            return encoded[end - 1] != _TRUE and _UNDERSCORE not in encoded[at:end]
+    except (struct.error, IndexError):
+        return False
+    return (stamped := _STAMPED_HEAD(encoded, at, end + 1)) is not None and stamped[1] is None
 
 
 def are_all_stamped(encoded: bytes) -> bool:

@@ -21,6 +21,8 @@ class ObjectChange(msgspec.Struct, gc=False):
         after: the encoded state from now on; b"" if there is none.
         before_digest: the digest of the old state, or 0. Required if `before` is `UNREAD`.
         is_collected: the old state is dead and durable, and all its replicas remove it.
+        is_plain: the new state and any old one are plain (`codec.is_plain`), so only the hash trees
+            and the table of large objects need to look into them.
     """
 
     storage_key: bytes
@@ -29,15 +31,19 @@ class ObjectChange(msgspec.Struct, gc=False):
     after: bytes
     before_digest: int = 0
     is_collected: bool = False
+    is_plain: bool = False
+
+
+OnQueued = Callable[[], None] | None
 
 
 class Companion(Protocol):
     """A table whose changes are stored in the same batch as those of the objects."""
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
         """Append this table's operations for `changes`, one change for each key, to the batch.
 
-        The engine may refuse the batch, so this must have no other effect. The returned function is
+        The engine may refuse the batch, so this must have no other effect. A returned function is
         called as soon as the batch is queued.
         """
         ...

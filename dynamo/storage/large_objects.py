@@ -8,7 +8,7 @@ a release without heads may have left a wrong one, or none. So a clock is truste
 of the hash trees has its digest. Scrubbing corrects the heads.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -16,7 +16,7 @@ from typing import Final
 from dynamo.core.codec import clock_of
 from dynamo.core.merkle import digest_of
 from dynamo.errors import Corrupted, Overloaded, StorageError
-from dynamo.storage.companions import ObjectChange
+from dynamo.storage.companions import ObjectChange, OnQueued
 from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow, Table
 from dynamo.storage.records import after_prefix, seal, storage_key_of, unseal
 from dynamo.storage.tree_index import TreeIndex
@@ -82,7 +82,7 @@ class LargeObjects:
                 self._engine.commit([_head_for(key, state)], lambda _error: None)
                 self._note(key, state)
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
         """Add the heads of the objects that are or were large to their batch."""
         large = [
             change
@@ -90,7 +90,7 @@ class LargeObjects:
             if len(change.after) >= LARGE_BYTES_MIN or (self.exist and change.key in self)
         ]
         if not large:
-            return _nothing
+            return None
         batch += [_head_for(change.key, change.after) for change in large]
         return partial(self._queued, large)
 
@@ -113,10 +113,6 @@ class LargeObjects:
 
     def mark_suspect(self, storage_key: bytes) -> None:
         """A record may be damaged. Its cached clock stays, since each use verifies it."""
-
-
-def _nothing() -> None:
-    pass
 
 
 def _head_for(key: bytes, state: bytes) -> Operation:

@@ -30,6 +30,7 @@ from dynamo.core.codec import (
     decode_siblings,
     encode_siblings,
     highest_counter,
+    is_plain,
     supersedes,
 )
 from dynamo.core.conflicts import is_live
@@ -453,8 +454,9 @@ class ObjectStore(ObjectReader):
         changes: list[ObjectChange] = []
         operations: list[Operation] = []
         for change in batch:
-            storage_key, after = change.storage_key, change.after
-            if after is not change.before:
+            storage_key, before, after = change.storage_key, change.before, change.after
+            if after is not before:
+                change.is_plain = is_plain(after) and (not before or is_plain(before))
                 changes.append(change)
                 operations.append(
                     PutRow(_TABLE, storage_key, seal(storage_key, change.key, after))
@@ -471,7 +473,7 @@ class ObjectStore(ObjectReader):
             if self._lost:
                 on_queued.append(self.unverified.along(changes, operations))
             self._engine.commit(operations, partial(self._ended, changes, followers))
-            for queued in on_queued:
+            for queued in filter(None, on_queued):
                 queued()
             for change in changes:
                 pending[change.storage_key] = change.after, followers

@@ -8,14 +8,14 @@ when a dead key is collected, or a restore or a plain object overwrites it. So t
 outranks any that other replicas still hold.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
 from dynamo.core.codec import are_all_stamped, stamps_in
 from dynamo.core.stamps import INSTANT_US_MAX, latest_instant
 from dynamo.errors import StorageError
-from dynamo.storage.companions import ObjectChange
+from dynamo.storage.companions import ObjectChange, OnQueued
 from dynamo.storage.engine import Engine, OnCommit, Operation, PutRow, Table
 
 _FLOOR: Final = b"floor"
@@ -77,7 +77,7 @@ class PromiseStore:
 
     # -- as a companion --------------------------------------------------------------------------
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
         """Store the floor with the changes that drop a stamp."""
         lost: list[bytes] = []
         for change in changes:
@@ -88,7 +88,7 @@ class PromiseStore:
                     lost += {*stamps_in(change.before)}.difference(stamps_in(change.after))
         lost_us = latest_instant(lost) if lost else 0
         if lost_us <= self._durable_floor_us:
-            return _nothing
+            return None
         floor_us = min(max(lost_us, self.floor_us), INSTANT_US_MAX)
         batch.append(_floor_row(floor_us))
         return partial(self._raise_floor, floor_us)
@@ -103,7 +103,3 @@ class PromiseStore:
 
 def _floor_row(floor_us: int) -> PutRow:
     return PutRow(Table.META, _FLOOR, floor_us.to_bytes(8))
-
-
-def _nothing() -> None:
-    pass

@@ -11,7 +11,7 @@ An entry only names a candidate, and the object decides (`candidates.py`). So a 
 no harm, and the query that meets it removes it.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Final
@@ -21,7 +21,7 @@ import msgspec
 from dynamo.core.codec import index_entries
 from dynamo.core.ids import generation_prefix
 from dynamo.core.queries.rows import row_start
-from dynamo.storage.companions import UNREAD, ObjectChange
+from dynamo.storage.companions import UNREAD, ObjectChange, OnQueued
 from dynamo.storage.engine import (
     KEY_BYTES_MAX,
     DeleteRow,
@@ -58,14 +58,16 @@ class TermIndex:
         self.is_kept = self.is_complete = engine.get(Table.META, _COMPLETE_MARK) is not None
         self._is_used = bool(engine.keys(_TABLE, b"", None, 1))
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
         """Append the secondary index updates for these object changes to their batch."""
         if self.is_kept:
             for change in changes:
+                if change.is_plain:
+                    continue
                 after = index_entries(change.after)
                 if after or self._is_used:
                     self._follow(change, after, batch)
-        return _nothing
+        return None
 
     def _follow(
         self, change: ObjectChange, after: Sequence[tuple[bytes, bytes]], batch: list[Operation]
@@ -197,7 +199,3 @@ def _value(storage_key: bytes, object_storage_key: bytes) -> bytes:
 
 def _list_storage_key(object_storage_key: bytes) -> bytes:
     return storage_key_of(b"k", object_storage_key)
-
-
-def _nothing() -> None:
-    pass

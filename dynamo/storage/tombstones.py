@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from dynamo.core.chunks.heads import whole_bytes
 from dynamo.core.deaths import death_ms
-from dynamo.storage.companions import UNREAD, ObjectChange
+from dynamo.storage.companions import UNREAD, ObjectChange, OnQueued
 from dynamo.storage.engine import (
     KEY_BYTES_MAX,
     DeleteRow,
@@ -243,12 +243,14 @@ class TombstoneStore(KeyList):
         self._wall_ms = wall_ms
         self._on_gone = on_gone
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
         """Append the updates of the tombstone and expiry lists to the objects' batch."""
         # storage keys, with the list that each enters
         gone: list[tuple[bytes, KeyList | None]] = []
         removed: list[bytes] = []
         for change in changes:
+            if change.is_plain:
+                continue
             storage_key, after = change.storage_key, change.after
             if change.is_collected or change.before is UNREAD:
                 removed.append(storage_key)
@@ -276,7 +278,7 @@ class TombstoneStore(KeyList):
                 gone.append((storage_key, entered))
         if removed:
             batch += self.deletes_at(removed) + self.expiring.deletes_at(removed)
-        return partial(self._queued, gone)
+        return partial(self._queued, gone) if gone else None
 
     def _queued(self, gone: list[tuple[bytes, KeyList | None]]) -> None:
         for storage_key, entered in gone:

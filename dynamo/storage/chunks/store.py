@@ -11,7 +11,7 @@ from dynamo.errors import StorageError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkTable, KeyChunks, Roots
 from dynamo.storage.chunks.rows import row_prefix
-from dynamo.storage.companions import UNREAD, ObjectChange
+from dynamo.storage.companions import UNREAD, ObjectChange, OnQueued
 from dynamo.storage.engine import Engine, Operation, RemovalBatch, Table
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, unseal
@@ -103,7 +103,7 @@ class ChunkStore:
 
     # -- with the objects ------------------------------------------------------------------------
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
         """Add operations that store the chunks of the new heads and delete the unreferenced ones.
 
         Raises:
@@ -112,7 +112,8 @@ class ChunkStore:
         """
         planned: _Planned = []
         for change in changes:
-            if not ((after := roots_of(change.after) if change.after else []) or self.exist):
+            after = roots_of(change.after) if change.after and not change.is_plain else []
+            if not (after or self.exist):
                 continue
             before = roots_of(change.before)
             is_unknown = change.before is UNREAD and self._has_rows(change.storage_key)
@@ -121,7 +122,7 @@ class ChunkStore:
                 planned.append((chunks, own := chunks.batch_for_head(before, after), is_unknown))
                 own.is_removal = isinstance(batch, RemovalBatch)
                 batch += chunks.operations(own)
-        return partial(self._on_queued, id(changes), planned)
+        return partial(self._on_queued, id(changes), planned) if planned else None
 
     def _has_rows(self, storage_key: bytes) -> bool:
         prefix = row_prefix(storage_key)

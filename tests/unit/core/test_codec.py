@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from dynamo.core.chunks.heads import CHUNKED, roots_of
 from dynamo.core.codec import (
     CONTEXT_ACTORS_MAX,
     CONTEXT_COUNTER_MAX,
@@ -25,6 +26,8 @@ from dynamo.core.codec import (
     encode_context,
     encode_siblings,
     encode_value,
+    index_entries,
+    is_plain,
     supersedes,
     written_death_ms,
 )
@@ -409,6 +412,14 @@ LEVEL_4_MARKS = b"\x95", b"\xc4"
 """How a data type's state of level 4 begins, without a stamp and with one."""
 
 level_4_values = st.builds(replace, values, datatype_state=st.sampled_from(LEVEL_4_MARKS))
+STAMPED_VALUE = Value(body=b"x", content_type="", modified_at_ms=2**40, datatype_state=b"\xc4\0")
+
+
+def state_with(value: Value) -> bytes:
+    return encode_siblings(EMPTY.write(A, encode_value(value), {}, 0))
+
+
+single_states = (values | level_4_values | st.just(STAMPED_VALUE)).map(state_with)
 value_lists = st.lists((values | level_4_values).map(encode_value), max_size=4).map(tuple)
 valued_entries = st.tuples(st.integers(4, 2**63), value_lists)
 valued_states = st.dictionaries(actors, valued_entries, max_size=3).map(
@@ -440,6 +451,24 @@ def test_malformed_values_are_no_tombstones(state: Siblings) -> None:
     if written_death_ms(encode_siblings(state)) == 0:
         with contextlib.suppress(CodecError):
             assert all(decode_value(value).deleted for _, value in state.dots())
+
+
+@given(valued_states.map(encode_siblings) | damaged(single_states) | single_states)
+def test_a_plain_state_has_no_death_no_index_entries_and_no_chunks(data: bytes) -> None:
+    if is_plain(data):
+        assert (written_death_ms(data), index_entries(data), roots_of(data)) == (None, [], [])
+
+
+@pytest.mark.parametrize("usual", [Value(body=b"x", content_type="text/plain"), STAMPED_VALUE])
+def test_a_usual_value_is_plain_until_it_needs_another_table(usual: Value) -> None:
+    assert is_plain(state_with(usual))
+    for field in (
+        {"deleted": True},
+        {"expires_at_ms": 2**41},
+        {"indexes": (("a_bin", "x"),)},
+        {"content_type": CHUNKED, "datatype_state": b"\xc4\0"},
+    ):
+        assert not is_plain(state_with(replace(usual, **field)))
 
 
 def test_a_state_without_values_never_dies() -> None:

@@ -9,7 +9,7 @@ nobody repeatedly.
 import asyncio
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, NamedTuple
@@ -25,7 +25,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handlers, IncomingCall, Job, Part
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.waiting import ChangeTickets, Ticket, WakeTickets
-from dynamo.storage.companions import ObjectChange
+from dynamo.storage.companions import ObjectChange, OnQueued
 from dynamo.storage.engine import Operation
 from dynamo.storage.objects import ObjectStore
 
@@ -116,7 +116,7 @@ class WaitQueues(Part):
 
     # -- the own copies --------------------------------------------------------------------------
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
         """Wake the clients that wait for the changed keys, without waiting for the commit.
 
         This is safe, because a pop builds on the queued state and then waits for its own commit.
@@ -124,7 +124,7 @@ class WaitQueues(Part):
         for change in changes if self._queues else ():
             if change.key in self._queues:
                 self._schedule_check(change.key)
-        return lambda: None
+        return None
 
     def remembers(self, key: bytes) -> bool:
         """Always False: a waiting client is no evidence that its key was ever stored."""
