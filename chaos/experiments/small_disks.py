@@ -16,6 +16,7 @@ from chaos.model.findings import Figure, Findings, RuleOutcome
 from chaos.model.links import CutKind, preferred, split
 from chaos.model.modes import Mode
 from chaos.model.recording import StoreKind, Trial
+from chaos.model.values import incompressible
 from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.trial.playing import traffics_of
 from chaos.trial.stage import Stage
@@ -166,7 +167,7 @@ class _Writer:
     async def write(self, size_bytes: int, ttl_ms: int = TTL_MS) -> bool:
         """Write the next key. Returns whether that was acknowledged."""
         number = next(self._numbers)
-        words = ("SET", f"{self._nodes[0]}:{number}", "v" * size_bytes, "PX", ttl_ms)
+        words = ("SET", f"{self._nodes[0]}:{number}", incompressible(size_bytes), "PX", ttl_ms)
         try:
             await self._redis.ask(self._nodes[number % len(self._nodes)], DATABASE, *words)
         except CommandError as error:

@@ -7,8 +7,9 @@ alone: `text_of` gives it for exactly the bytes that were written.
 """
 
 import zlib
+from base64 import b64encode
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, lru_cache
 from hashlib import shake_128
 from typing import Final
 
@@ -67,6 +68,12 @@ class Named:
         if not self.filler_bytes:
             return name
         return b"".join((name, SEPARATOR.encode(), _filler(name, self.filler_bytes)))
+
+
+@lru_cache(maxsize=16)
+def incompressible(size_bytes: int) -> str:
+    """Text that nodes store at their full size, to fill disks and links."""
+    return b64encode(shake_128(b"text").digest(size_bytes)).decode()[:size_bytes]
 
 
 def named(text: str) -> Named | None:

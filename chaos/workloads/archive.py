@@ -6,6 +6,7 @@ from random import Random
 from chaos.access.clients import LabClient
 from chaos.errors import ClusterError
 from chaos.model.modes import Mode
+from chaos.model.values import incompressible
 from chaos.workloads.workload import Memory, Workload, in_turn
 
 
@@ -53,4 +54,4 @@ class Archive(Workload):
 
     @property
     def _payload(self) -> str:
-        return "." * self.value_bytes
+        return incompressible(self.value_bytes)

@@ -291,6 +291,7 @@ class Objects:
             properties.conflicts,
             timeout_s=timeout_s,
             return_state=return_object,
+            compress=properties.compression and self._node.view.level >= Feature.COMPRESSION.level,
             trace=trace,
             session=session,
         )

@@ -11,12 +11,15 @@ clock can be read without the values (Dynamo §4.4, §4.7):
     value      u32 length of the head | head (msgpack) | state of a data type | body
     head       content type, encoding, metadata, links, indexes, time, deleted; a value that expires
                or has a state (level 2) has its instant and the state's length before `deleted`
+               `deleted` is nil in a live value whose body is compressed (level 5, `compression.py`)
 
 Numbers are big-endian. Values stand in the order of the clock, newest first for each actor. The
 empty state is b"", and so is its clock.
 
 Equal states have equal bytes: the fixed layout has exactly one form for each clock, and decoders
 refuse every other form. It is as fast as msgpack, which would save 5 of 20 bytes per entry.
+
+Only an encoded value can be compressed: a `Value` always has the body that its client wrote.
 
 Decoders accept any input and raise only CodecError. They use at most a small multiple of the input
 size, plus a fixed amount, of memory.
@@ -33,6 +36,13 @@ from typing import Annotated, Final
 import msgpack
 import msgspec
 
+from dynamo.core.compression import (
+    BODY_BYTES_MAX,
+    BODY_BYTES_MIN,
+    SAVED_BYTES,
+    compressed,
+    decompressed,
+)
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.packed_items import items_in
 from dynamo.core.siblings import EMPTY, Clock, Context, Encoded, Entry, Heads, Siblings
@@ -95,12 +105,13 @@ _ENTRY_BYTES = _CLOCK_ENTRY.size
 # Texts hold header bytes decoded with surrogateescape.
 _TEXT_ERRORS: Final = "surrogateescape"
 _Pairs = tuple[tuple[str, str], ...]
-_ShortHead = tuple[str, str, _Pairs, tuple[Link, ...], _Pairs, int, bool]
-_Head = tuple[str, str, _Pairs, tuple[Link, ...], _Pairs, int, int | None, int, bool]
-_HEAD_TYPES = (
-    (str, str, tuple, tuple, tuple, int, int, int, bool),
-    (str, str, tuple, tuple, tuple, int, type(None), int, bool),
-)
+_ShortHead = tuple[str, str, _Pairs, tuple[Link, ...], _Pairs, int, bool | None]
+_Head = tuple[str, str, _Pairs, tuple[Link, ...], _Pairs, int, int | None, int, bool | None]
+_HEAD_TYPES = [
+    (str, str, tuple, tuple, tuple, int, expiry, int, deleted)
+    for expiry in (int, type(None))
+    for deleted in (bool, type(None))
+]
 _SHORT_FIELDS = 7
 _LONG = 0x99  # msgpack's tag for a head of 9 fields, which has an expiry and a state length
 # One Packer for all values: creating one costs more than packing a head.
@@ -109,10 +120,10 @@ _pack_head = msgpack.Packer(unicode_errors=_TEXT_ERRORS).pack
 # validates such a head in one call.
 _Number = Annotated[int, msgspec.Meta(ge=0, le=_TIME_MS_MAX)]
 _decode_plain_short: Callable[[bytes], _ShortHead] = msgspec.msgpack.Decoder(
-    tuple[str, str, tuple[()], tuple[()], tuple[()], _Number, bool]
+    tuple[str, str, tuple[()], tuple[()], tuple[()], _Number, bool | None]
 ).decode
 _decode_plain_long: Callable[[bytes], _Head] = msgspec.msgpack.Decoder(
-    tuple[str, str, tuple[()], tuple[()], tuple[()], _Number, _Number | None, _Number, bool]
+    tuple[str, str, tuple[()], tuple[()], tuple[()], _Number, _Number | None, _Number, bool | None]
 ).decode
 
 
@@ -130,11 +141,11 @@ _decode_indexed = msgspec.msgpack.Decoder(_IndexedHead).decode
 _STAMPED_HEAD = re.compile(
     rb"\x99\xa0\xa0\x90\x90\x90"  # no content type, encoding or entries
     rb"\xcf\0\0.{6}(?:\xc0|\xcf\0\0(.{6}))"  # the write time, and the expiry if there is one
-    rb"(?:[\x01-\x7f]|\xcc[\x80-\xff])\xc2\xc4",  # the length of a state; not deleted; `STAMPED`
+    rb"(?:[\x01-\x7f]|\xcc[\x80-\xff])[\xc0\xc2]\xc4",  # a state's length; live; `STAMPED`
     re.DOTALL,
 ).fullmatch
 _UNDERSCORE = ord("_")
-_TRUE = 0xC3  # True in msgpack
+_TRUE, _NIL = 0xC3, 0xC0  # in msgpack
 _length_at = _U32.unpack_from
 _entry_at = _CLOCK_ENTRY.unpack_from
 _lengths_at: Callable[[bytes, int], tuple[int, int]] = struct.Struct(">II").unpack_from
@@ -524,8 +535,8 @@ def decode_context(data: bytes) -> dict[Actor, int]:
 # -- values --------------------------------------------------------------------------------------
 
 
-def encode_value(value: Value) -> bytes:
-    """A value as bytes.
+def encode_value(value: Value, *, compress: bool = False) -> bytes:
+    """A value as bytes. With `compress` (level 5), its body is compressed if that pays.
 
     Raises:
         BadRequest: too many entries of metadata, links or indexes.
@@ -533,6 +544,10 @@ def encode_value(value: Value) -> bytes:
     meta, links, indexes = value.meta, value.links, value.indexes
     if (meta or links or indexes) and max(map(len, (meta, links, indexes))) > VALUE_ENTRIES_MAX:
         raise BadRequest(f"more than {VALUE_ENTRIES_MAX} metadata entries, links or index entries")
+    body = value.body
+    deleted: bool | None = value.deleted
+    if compress and BODY_BYTES_MIN <= len(body) <= BODY_BYTES_MAX and not deleted:
+        body, deleted = (small, None) if (small := compressed(body)) else (body, False)
     head: tuple[object, ...] = (
         value.content_type,
         value.content_encoding,
@@ -540,15 +555,39 @@ def encode_value(value: Value) -> bytes:
         links,
         indexes,
         value.modified_at_ms,
-        value.deleted,
+        deleted,
     )
     state = value.datatype_state
     if state or value.expires_at_ms is not None:
-        head = (*head[:-1], value.expires_at_ms, len(state), value.deleted)
+        head = (*head[:-1], value.expires_at_ms, len(state), deleted)
     # The body is appended, not packed: msgpack's buffer never shrinks, so it would stay as large as
     # the largest body.
     packed: bytes = _pack_head(head)
-    return b"".join((_U32.pack(len(packed)), packed, state, value.body))
+    return b"".join((_U32.pack(len(packed)), packed, state, body))
+
+
+def with_times(value: Encoded, modified_at_ms: int, expires_at_ms: int | None) -> bytes:
+    """A valid encoded value with other times. Its body stays as it is stored."""
+    head_end = _U32_BYTES + _length_at(value)[0]
+    *described, _, _, state_bytes, deleted = _decode_head(bytes(value[_U32_BYTES:head_end]))
+    more = (expires_at_ms, state_bytes) if state_bytes or expires_at_ms is not None else ()
+    head: bytes = _pack_head((*described, modified_at_ms, *more, deleted))
+    return b"".join((_U32.pack(len(head)), head, value[head_end:]))
+
+
+def original_bytes(value: Encoded) -> int:
+    """The size of an encoded value without compression, which limits count. Never raises."""
+    try:
+        if value[_U32_BYTES + _length_at(value)[0] - 1] == _NIL:
+            return len(value) + int.from_bytes(value[-SAVED_BYTES:])
+    except (struct.error, IndexError):
+        pass
+    return len(value)
+
+
+def siblings_bytes(state: Siblings) -> int:
+    """The sum of the `original_bytes` of all live values."""
+    return sum([original_bytes(value) for _, live in state.entries.values() for value in live])
 
 
 def is_of_level_2(value: Encoded) -> bool:
@@ -566,8 +605,18 @@ def split_value(data: Encoded) -> tuple[bytes, memoryview]:
     """An encoded value without its body, and a view of the body. Raises as `decode_value`."""
     view = memoryview(data)
     head_end = _U32_BYTES + int.from_bytes(view[:_U32_BYTES])
-    body_start = head_end + _decode_head(bytes(view[_U32_BYTES:head_end]))[-2]
+    *_, state_bytes, deleted = _decode_head(bytes(view[_U32_BYTES:head_end]))
+    if deleted is None:
+        return split_value(encode_value(decode_value(bytes(view))))
+    body_start = head_end + state_bytes
     return bytes(view[:body_start]), view[body_start:]
+
+
+def stored_content_bytes(value: Encoded) -> int:
+    """The stored size of an encoded value's head and body. Raises as `decode_value`."""
+    head_end = _U32_BYTES + int.from_bytes(value[:_U32_BYTES])
+    state_bytes = _decode_head(bytes(value[_U32_BYTES:head_end]))[-2]
+    return max(len(value) - _U32_BYTES - state_bytes, 0)
 
 
 def decode_value(data: Encoded) -> Value:
@@ -590,6 +639,8 @@ def decode_value(data: Encoded) -> Value:
     if body_start > len(data):
         raise CodecError(f"the body of an encoded value begins at {body_start} of {len(data)}")
     body, state = data[body_start:], data[head_end:body_start]
+    if deleted is None:
+        body, deleted = decompressed(body), False
     return make_value(
         body, content_type, encoding, meta, links, indexes, time_ms, expires_at_ms, state, deleted
     )

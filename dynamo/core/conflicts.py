@@ -23,15 +23,14 @@ those values yet.
 """
 
 import enum
-from dataclasses import replace
 
 from dynamo.core.codec import (
     clock_of,
     decode_clock,
     decode_siblings,
     decode_value,
-    encode_value,
     has_one_sibling,
+    with_times,
 )
 from dynamo.core.datatypes.join import holds_datatype
 from dynamo.core.deaths import is_dead
@@ -166,4 +165,4 @@ def _raised_above(state: Siblings, value: bytes) -> bytes:
     decoded = decode_value(value)
     if decoded.modified_at_ms > newest_ms:
         return value
-    return encode_value(replace(decoded, modified_at_ms=newest_ms + 1))
+    return with_times(value, newest_ms + 1, decoded.expires_at_ms)

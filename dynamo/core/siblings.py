@@ -72,15 +72,6 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
         return count
 
     @property
-    def size_bytes(self) -> int:
-        """The size of all live values."""
-        size_bytes = 0
-        for _, values in self.entries.values():
-            for value in values:
-                size_bytes += len(value)
-        return size_bytes
-
-    @property
     def is_empty(self) -> bool:
         """Whether no dot was ever seen."""
         return not self.entries

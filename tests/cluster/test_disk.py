@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos.model.values import incompressible
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError, NoRoom, StartupError
 from dynamo.local.cluster import LocalCluster
@@ -25,11 +26,13 @@ from tests.unit.storage.engines import committed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 
+LARGE = incompressible(100_000).encode()
+
 
 async def test_a_node_whose_store_was_cut_off_does_not_start_and_says_which(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, nodes=1, base_port=free_base_port(1))
     async with cluster, Client(cluster.urls) as client:
-        await client.bucket("b").put("k", b"v" * 100_000, content_type="text/plain")
+        await client.bucket("b").put("k", LARGE, content_type="text/plain")
     data = tmp_path / "n1" / "data" / "engine" / "data.mdb"
     with data.open("r+b") as file:
         file.truncate(data.stat().st_size // 2)
@@ -43,7 +46,7 @@ async def test_a_node_that_cannot_read_its_store_any_more_ends_and_says_which(
     cluster = LocalCluster(tmp_path, nodes=1, base_port=free_base_port(1))
     async with cluster, Client(cluster.urls, timeout_s=5) as client:
         (node,) = cluster.nodes.values()
-        await client.bucket("b").put("k", b"v" * 100_000, content_type="text/plain")
+        await client.bucket("b").put("k", LARGE, content_type="text/plain")
         await node.stop()  # so that the value is in the file, and not in memory
         data = tmp_path / "n1" / "data" / "engine" / "data.mdb"
         whole = data.read_bytes()
@@ -108,7 +111,7 @@ async def small_disk(
 
 async def test_nodes_start_on_a_full_disk_and_go_on_when_there_is_space(tmp_path: Path) -> None:
     base_port = free_base_port(1)
-    value = b"v" * 50_000
+    value = LARGE[:50_000]
     async with small_disk(tmp_path) as disk, Client([f"http://127.0.0.1:{base_port}"]) as client:
         bucket = client.bucket("b")
         options = ("--nodes", 1, "--base-port", base_port, "--data-dir", disk.place / "data")

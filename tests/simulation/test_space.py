@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.model.values import incompressible
 from chaos.simulation.links import Weather
 from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
@@ -39,8 +40,8 @@ NO_REPAIR = replace(
     settings=replace(THREE.settings, hinted_handoff=False, anti_entropy=False, read_repair=False),
 )
 DISK_BYTES = 400_000
-BODY = b"v" * 10_000
-TEXT = BODY.decode()
+TEXT = incompressible(10_000)
+BODY = TEXT.encode()
 
 
 def story(options=THREE, level=LEVEL_MAX):

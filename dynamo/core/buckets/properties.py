@@ -120,6 +120,11 @@ class Properties:
         """Which live keys may be deleted to free space."""
         return eviction_of(self.everything)
 
+    @cached_property
+    def compression(self) -> bool:
+        """Whether new values may be compressed, once the cluster is at level 5."""
+        return self.everything.get("compression") is not False
+
     @property
     def linearizable_reads(self) -> bool:
         """Whether read-only Redis commands are linearizable, as writes are."""

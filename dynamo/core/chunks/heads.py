@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from dynamo.core.chunks.chunk import ChunkId, Ref
-from dynamo.core.codec import decode_siblings, decode_value, is_tombstone, split_value
+from dynamo.core.codec import decode_siblings, decode_value, is_tombstone, stored_content_bytes
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Encoded, Siblings
 from dynamo.core.values import Value
@@ -106,9 +106,9 @@ def whole_bytes(encoded: bytes) -> int:
 
 
 def content_bytes(state: Siblings) -> int:
-    """The size of a key's values and members, without clocks, stamps and tombstones.
+    """The space that a key's values and members take, without clocks, stamps and tombstones.
 
-    Unlike the stored size, it does not grow when something is removed.
+    Unlike the size of the state, it does not grow when something is removed.
     """
     inline_bytes = head_bytes = 0
     for _, value in state.dots():
@@ -117,7 +117,7 @@ def content_bytes(state: Siblings) -> int:
             head_bytes = max(head_bytes, sum(sizes))
         with suppress(struct.error, IndexError, CodecError):
             if not is_tombstone(value):
-                inline_bytes += _length_at(value)[0] + len(split_value(value)[1])
+                inline_bytes += stored_content_bytes(value)
     return inline_bytes + head_bytes
 
 

@@ -27,6 +27,7 @@ class Moment(NamedTuple):
         forest: the chunks of the key; None where it can have none.
         stamping: the position of an ordered update in its key's order.
         generation: that of the key (`core/generations.py`).
+        compresses: the level and the bucket allow a compressed value.
     """
 
     now_ms: int
@@ -40,3 +41,4 @@ class Moment(NamedTuple):
     stamping: OrderPosition | None = None
     forest: Forest | None = None
     generation: int = 0
+    compresses: bool = False

@@ -198,7 +198,9 @@ def state_after_update(
     confirm = Confirm(*dot, new.expires_at_ms) if new and draft.has_claims else None
     if confirm is not None:
         due_ms = min(due_ms or NEVER_MS, moment.read_at_ms + CLAIMED_MS)
-    after = state.write(actor, encode_value(value), replaced, minted_count)
+    # A collection would be compressed anew for each member that changes.
+    compress = moment.compresses and new is not None and new.kind is Kind.STRING
+    after = state.write(actor, encode_value(value, compress=compress), replaced, minted_count)
     has_won = False
     if update.confirms and not moment.is_ordered:
         for operation, result in zip(update.operations, results, strict=True):

@@ -7,11 +7,12 @@ much. So items are counted first. The limits are far above any state that a clus
 from collections.abc import Sequence
 from typing import Final
 
-from dynamo.core.codec import entries_in, split_value
+from dynamo.core.codec import entries_in, siblings_bytes, split_value
 from dynamo.core.datatypes import hyperloglog
 from dynamo.core.datatypes.content import ContentNode, Kind, Sketch
 from dynamo.core.datatypes.join import versions_of
 from dynamo.core.datatypes.members.chunked import is_chunked
+from dynamo.core.dumps.contents import ENCODED_BYTES_MAX
 from dynamo.core.packed_items import items_in
 from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
@@ -49,12 +50,13 @@ def check_entries(encoded: bytes, before: int) -> int:
 
 
 def check_items(state: Siblings) -> None:
-    """Check the number of MessagePack items in a state, before its values are decoded."""
-    values = [value for _, live in state.entries.values() for value in live]
-    if sum(map(len, values)) <= KEY_ITEMS_MAX:
+    """Check the size of a state and its MessagePack items, before its values are decoded."""
+    if (size_bytes := siblings_bytes(state)) <= KEY_ITEMS_MAX:
         return
+    if size_bytes > ENCODED_BYTES_MAX:
+        raise CodecError(f"its values have {size_bytes} bytes, the most is {ENCODED_BYTES_MAX}")
     left = KEY_ITEMS_MAX
-    for value in values:
+    for _, value in state.dots():
         described, body = split_value(value)
         left -= items_in(described[_LENGTH_BYTES:], left)
         if len(described) > _LENGTH_BYTES + int.from_bytes(described[:_LENGTH_BYTES]):

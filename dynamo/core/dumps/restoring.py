@@ -36,10 +36,10 @@ from dynamo.core.chunks.forest import Forest
 from dynamo.core.codec import (
     decode_siblings,
     encode_siblings,
-    encode_value,
     split_single_value,
     unstamped,
     with_first_value,
+    with_times,
 )
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.content import Content, Text
@@ -227,7 +227,11 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
     """`replaced` plus the dumped values under new dots, with their touches applied."""
     # Keep the order of the dots: among values with equal times, reads return the highest dot.
     by_dot = sorted(expiry.values_of(dumped), key=lambda entry: entry[0], reverse=True)
-    values = tuple(unstamped(encode_value(value)) for _, value in by_dot)
+    stored = dict(dumped.dots())
+    values = tuple(
+        unstamped(with_times(stored[dot], value.modified_at_ms, value.expires_at_ms))
+        for dot, value in by_dot
+    )
     actor = _new_actor(encode_siblings(dumped), encode_siblings(replaced))
     return Siblings({**replaced.entries, actor: (len(values), values)})
 

@@ -10,6 +10,7 @@ from dynamo.core.codec import (
     decode_value,
     encode_siblings,
     is_of_level_2,
+    original_bytes,
     single_value_head,
     split_single_value,
     stamps_in,
@@ -20,8 +21,10 @@ from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.versions import level_of, to_version
 from dynamo.core.dumps.counts import KEY_ITEMS_MAX, check_entries, check_items, check_join
 from dynamo.core.dumps.restoring import Outcome, plain_with_new_dots, restored
+from dynamo.core.features import Feature
 from dynamo.core.ids import TAG_START, check_encoded_key
 from dynamo.core.quorum import Conflicts
+from dynamo.core.siblings import Encoded
 from dynamo.core.stamps import is_plausible
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError
@@ -119,6 +122,9 @@ def _plain_until_ms(encoded: bytes, level: int) -> int:
     counter, (content_type, encoding, meta, _, indexes, _, at_ms, state_bytes, deleted) = single
     if counter > _COUNTER_MAX or deleted:
         return 0
+    if deleted is None:  # compressed
+        _check_compression([value := split_single_value(encoded)[1]], level)
+        decode_value(value)
     if state_bytes and (content_type or not _is_string(encoded, level)):
         return 0
     _check_headers(content_type + encoding, (*meta, *indexes))
@@ -148,6 +154,7 @@ def _check_state(encoded: bytes, level: int) -> None:
             raise CodecError(f"its clock has the counter {counter}")
         if level < 2 and any(map(is_of_level_2, live)):
             raise CodecError("expiry and data types need level 2 (`dynamo cluster upgrade`)")
+        _check_compression(live, level)
     if not (values := values_of(state)):
         raise CodecError("it has no value")
     check_join(values)
@@ -155,6 +162,12 @@ def _check_state(encoded: bytes, level: int) -> None:
         if (needed := 4 if is_head(value) else level_of(value)) > max(level, 2):
             raise CodecError(f"its data type needs level {needed} (`dynamo cluster upgrade`)")
         _check_value(value)
+
+
+def _check_compression(values: Sequence[Encoded], level: int) -> None:
+    """The header of a dump has too low a level if its cluster was upgraded meanwhile."""
+    if level < Feature.COMPRESSION.level and any(original_bytes(v) > len(v) for v in values):
+        raise CodecError("a compressed value needs level 5 (`dynamo cluster upgrade`)")
 
 
 def _check_headers(headers: str, entries: Sequence[tuple[str, str]]) -> None:

@@ -14,7 +14,14 @@ from msgspec.structs import replace
 
 from dynamo.core.chunks.forest import ChunkSource, Forest
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import clock_of, decode_siblings, decode_value, encode_context, stamp_of
+from dynamo.core.codec import (
+    clock_of,
+    decode_siblings,
+    decode_value,
+    encode_context,
+    original_bytes,
+    stamp_of,
+)
 from dynamo.core.datatypes.as_objects import rendered
 from dynamo.core.datatypes.content import Content, ContentNode
 from dynamo.core.datatypes.members.chunked import is_chunked
@@ -195,7 +202,7 @@ def _sibling(
     value: Value, data: Encoded, bytes_max: int, now_ms: int, chunks: ChunkSource | None
 ) -> Sibling:
     members = None
-    size_bytes, datatype = len(data), ""
+    size_bytes, datatype = original_bytes(data), ""
     if value.datatype_state and (incarnations := to_version(value).incarnations):
         content = as_one(shown_of(incarnations, now_ms, now_ms)) or incarnations[-1]
         if is_chunked(content.root):

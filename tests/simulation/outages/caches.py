@@ -9,6 +9,7 @@ uncovered   a read never shows an older value than the last that was acknowledge
 
 import asyncio
 
+from chaos.model.values import incompressible
 from tests.simulation.outages.application import Application
 from tests.simulation.outages.history import ERROR_S
 
@@ -53,7 +54,8 @@ class Cache(Application):
         fits = int(FITS * self._plan.disk_bytes / VALUE_BYTES)
         if len(self._stored) > fits and self._stored[-fits - 1] > history.now_s():
             history.short_until_s = self._stored[-fits - 1]
-        words = ("SET", key, text.ljust(VALUE_BYTES, "."))
+        filler = incompressible(VALUE_BYTES - 16) if len(self._stored) % 8 else ""
+        words = ("SET", key, (text.ljust(16, ".") + filler).ljust(VALUE_BYTES, "."))
         if self._plan.eviction != "allkeys-random":
             words += ("PX", f"{round(1000 * self._ttl_s)}")
         writes.append((text, await self._ask_cache(key, words)))

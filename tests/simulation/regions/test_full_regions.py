@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.model.values import incompressible
 from chaos.simulation.world import until
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Remove, SetText, Touch
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.simulation
 
 ALONE = options_of(nodes=2)
 FULL = ["a write could not be stored"]
-LARGE = b"m" * 1000
+LARGE = incompressible(1000).encode()
 
 
 def disks(globe, *regions):

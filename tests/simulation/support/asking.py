@@ -37,7 +37,7 @@ def seen_in(state: Siblings) -> Seen:
 def shown_in(state: Siblings, conflicts: Conflicts) -> frozenset[str]:
     """The values that a client is shown of a state."""
     return frozenset(
-        value.body.decode().rstrip()
+        value.body.decode().partition("\0")[0].rstrip()
         for _, value in visible_values(state, conflicts)
         if not value.deleted
     )

@@ -8,11 +8,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Generic, NamedTuple, TypeVar
 
+from chaos.model.values import incompressible
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World
 from dynamo.api.objects import DeleteResult, ObjectDelete, ObjectPut, PutResult
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
+from dynamo.core.compression import BODY_BYTES_MIN
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Siblings
@@ -100,7 +102,10 @@ class Judge:
         number = self._history.invoke(key, text, saw, stamp_ms=stamp_ms)
         what = f"put {text} to {key} at {node} w={quorum.w} over {sorted(saw)}"
         self.note(what)
-        body = text.encode().ljust(size_bytes)
+        # Large values must fill messages, and every third of the others is stored compressed.
+        filler = "\0" + incompressible(size_bytes) if size_bytes else ""
+        body = (text + filler[: max(size_bytes - len(text), 0)]).encode()
+        body = body.ljust(0 if self._writes % 3 else BODY_BYTES_MIN)
         replaced = frozenset[str]()
         if seen is None and terms.conflicts is not Conflicts.SIBLINGS:
             replaced = replaced_by_next(self._world, key, quorum, node)

@@ -208,6 +208,8 @@ class Updater:
             self._view, request.encoded, request.read, request.write
         ):
             level = min(level, 3)
+        properties = self._view.properties.of(request.key[:2])
+        compresses = properties is not None and properties.compression
         moment = Moment(
             now_ms,
             now_ms - round(1000 * since_read_s),
@@ -220,6 +222,7 @@ class Updater:
             stamping,
             forest=forest,
             generation=generation,
+            compresses=compresses and self._view.level >= Feature.COMPRESSION.level,
         )
         if forest is not None:
             minted_count = self._minted_count_for(

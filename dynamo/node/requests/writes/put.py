@@ -18,6 +18,7 @@ from dynamo.core.codec import (
     decode_value,
     encode_context,
     is_tombstone,
+    original_bytes,
 )
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -96,7 +97,8 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
 
     async def _forward(self, request: _Put) -> bool:
         """Forward a put if this node is no primary. Returns whether one has coordinated it."""
-        size_bytes, bytes_max = self.size_bytes(request), self._ctx.config.siblings_bytes_max
+        size_bytes = original_bytes(request.change.value)
+        bytes_max = self._ctx.config.siblings_bytes_max
         if request.phase is QUEUED and size_bytes > bytes_max and self._view.peers():
             raise BadRequest(
                 f"the object has {size_bytes} bytes, the most that can be sent"

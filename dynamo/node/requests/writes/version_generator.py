@@ -18,7 +18,7 @@ from functools import partial
 from msgspec import Struct
 
 from dynamo.core.backoff import next_pause_s
-from dynamo.core.codec import encode_siblings
+from dynamo.core.codec import encode_siblings, original_bytes, siblings_bytes
 from dynamo.core.conflicts import apply_policy, state_after_write
 from dynamo.core.expiry import expired_dots
 from dynamo.core.ids import Actor, decode_key
@@ -118,7 +118,7 @@ class VersionGenerator:
             )
         if put.conflicts is Conflicts.SIBLINGS:  # drop expired siblings, which would pile up
             is_crowded = len(state) >= min(EXPIRED_KEPT_MAX, self._siblings_max) or (
-                state.size_bytes + len(value) > self._siblings_bytes_max
+                siblings_bytes(state) + original_bytes(value) > self._siblings_bytes_max
             )
             until_ms = self._cluster_ms if is_crowded else partial(self._settled_ms, put.key)
             context = join_contexts(context, expired_dots(state, until_ms))
@@ -244,7 +244,7 @@ class VersionGenerator:
         siblings = len(after)
         size = len(put.value)
         if siblings > 1:
-            size = after.size_bytes
+            size = siblings_bytes(after)
             self._check_siblings(state, siblings, size)
         if size >= OBJECT_BYTES_LARGE or siblings >= SIBLINGS_MANY > len(state):
             key = decode_key(put.key)
@@ -265,7 +265,7 @@ class VersionGenerator:
                 f"the key has {len(state)} siblings, the most is {self._siblings_max};"
                 " read it and write with its context"
             )
-        if size > self._siblings_bytes_max and size > state.size_bytes:
+        if size > self._siblings_bytes_max and size > siblings_bytes(state):
             raise BadRequest(
                 f"the key's siblings would have {size} bytes, the most is"
                 f" {self._siblings_bytes_max}; read it and write with its context"

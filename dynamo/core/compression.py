@@ -1,0 +1,48 @@
+"""Compresses the body of a value with Zstandard (RFC 8878). Only `codec.py` uses this.
+
+    compressed body   a frame that states its content size | zeros | u32 bytes saved
+
+The zeros keep a body from shrinking more than `RATIO_MAX` times. So pages, batches and messages,
+which are limited by their stored size, stay limited when they are decoded.
+"""
+
+from typing import Final
+
+import zstandard
+
+from dynamo.errors import CodecError
+
+BODY_BYTES_MIN: Final = 256
+"""Smaller bodies save too little to pay for the 10 us."""
+
+BODY_BYTES_MAX: Final = 2**18
+"""This much takes a millisecond of the event loop. Larger bodies are only copied, in steps."""
+
+RATIO_MAX: Final = 16
+SAVED_BYTES: Final = 4
+
+_LEVEL: Final = 1  # the fastest that codes entropy; it passes over random bytes at 1 GB/s or more
+
+
+def compressed(body: bytes) -> bytes | None:
+    """A body of an allowed size in its compressed form; None unless that saves a quarter."""
+    frame = zstandard.compress(body, _LEVEL).ljust(len(body) // RATIO_MAX, b"\0")
+    saved = len(body) - len(frame) - SAVED_BYTES
+    return frame + saved.to_bytes(SAVED_BYTES) if 4 * saved >= len(body) else None
+
+
+def decompressed(stored: bytes) -> bytes:
+    """The inverse of `compressed`. Checks the size before it allocates.
+
+    Raises:
+        CodecError: not a compressed body.
+    """
+    size_bytes = len(stored) + int.from_bytes(stored[-SAVED_BYTES:])
+    if not len(stored) < size_bytes <= min(BODY_BYTES_MAX, RATIO_MAX * len(stored)):
+        raise CodecError(f"a compressed body of {len(stored)} bytes claims {size_bytes}")
+    try:
+        if zstandard.frame_content_size(stored) != size_bytes:
+            raise CodecError(f"a compressed body does not have the {size_bytes} bytes it claims")
+        return zstandard.decompress(stored)
+    except zstandard.ZstdError as error:
+        raise CodecError(f"a compressed body is damaged: {error}") from error

@@ -1,0 +1,93 @@
+"""Values are compressed from level 5, once for all replicas, and clients see no difference."""
+
+from dataclasses import replace
+
+import pytest
+
+from chaos.simulation.world import Options, until
+from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sockets import RedisSocket
+from tests.simulation.test_upgrade import install, levels, upgrade
+
+pytestmark = pytest.mark.simulation
+
+THREE = Options(nodes=3, partitions=8)
+TEXT = "milk and eggs, " * 200
+OBJECT, STRING = Key(b"default", b"b", b"k"), Key(b"redis", b"0", b"k")
+ALL = RequestOptions(r="all", w="all")
+
+
+async def put(world):
+    value = Value(body=TEXT.encode())
+    await world.ask("n1", lambda api: api.objects.put(OBJECT, value, None, ALL, 5))
+
+
+async def stored(world, key):
+    """The state of a key, once all replicas have the same bytes."""
+
+    def copies():
+        return {node.stores.objects.get(encode_key(key)) for node in world.running()}
+
+    await until(lambda: len(copies()) == 1, within_s=1)
+    return copies().pop()
+
+
+async def compressed(world):
+    """Check what clients see of both keys, and return whether each is stored compressed."""
+    view = await world.ask("n2", lambda api: api.objects.get(OBJECT, ALL, 5))
+    assert {value.body for _, value in view.values} == {TEXT.encode()}
+    replies = await RedisSocket(world, "n2").pipeline(("GET", "k"), ("STRLEN", "k"))
+    assert replies == [TEXT, len(TEXT)]
+    return [len(await stored(world, key)) < len(TEXT) for key in (OBJECT, STRING)]
+
+
+async def written(world):
+    await put(world)
+    assert await RedisSocket(world, "n1").ask("SET", "k", TEXT) == "OK"
+    return await compressed(world)
+
+
+async def change(world, key, **properties):
+    await world.call("n1", lambda node: node.bucket_properties.change(Bucket(*key[:2]), properties))
+
+
+def test_compression_begins_at_level_5_and_a_bucket_turns_it_off():
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.level_max = 4
+        await world.start_all()
+        for name in world.names:
+            await install(world, name, LEVEL_MAX)
+        assert await written(world) == [False, False]
+        await upgrade(world)
+        await until(lambda: levels(world) == {LEVEL_MAX}, within_s=5)
+        assert await compressed(world) == [False, False]
+        assert await written(world) == [True, True]
+        await world.ask("n3", lambda api: api.objects.touch(OBJECT, RequestOptions(ttl_s=99), 5))
+        assert await RedisSocket(world, "n3").ask("EXPIRE", "k", "99") == 1
+        assert await compressed(world) == [True, True]
+        for key in (OBJECT, STRING):
+            await change(world, key, compression=False)
+        assert await compressed(world) == [True, True]
+        assert await written(world) == [False, False]
+
+    in_world(0, THREE, scenario)
+
+
+def test_the_limit_of_siblings_counts_their_original_size():
+    async def scenario(world):
+        await world.start_all()
+        await change(world, OBJECT, allow_mult=True)
+        for _ in range(10):
+            await put(world)
+        assert len(await stored(world, OBJECT)) < len(TEXT)
+        with pytest.raises(BadRequest, match="siblings"):
+            await put(world)
+
+    settings = replace(THREE.settings, siblings_bytes_max=32_000, object_bytes_max=10_000)
+    in_world(0, replace(THREE, settings=settings), scenario)
