@@ -38,6 +38,7 @@ class Feature(enum.Enum):
     HEAD_HINTS = 5, "a hint of a large collection"
     ORDERED_FLUSH = 5, "a flush that repeats no ordered update"
     ORDERED_RENAME = 5, "a RENAME that deletes only what it has copied"
+    SHORT_RECORDS = 5, "a record in a short form"
     UNVERIFIED_KEYS = 5, "a stored list of replaced records"
     ORDERED_RESTORES = 5, "a restore in the order of its key"
 

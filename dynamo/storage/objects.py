@@ -91,6 +91,7 @@ class ObjectStore(ObjectReader):
         unverified: the keys whose lost records were replaced, perhaps by older states.
         on_written: called with the keys of each batch of writes that is coordinated here.
         is_flushed: whether a key is of a past generation, so that a merge need not store it.
+        shortened: the prefixes of the keys whose records may have a short form (`short_forms.py`).
     """
 
     def __init__(
@@ -118,6 +119,7 @@ class ObjectStore(ObjectReader):
         self._companions = [self.chunks, *companions, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
         self.is_flushed: Callable[[bytes], bool] = lambda _key: False
+        self.shortened: tuple[bytes, ...] = ()
         self._pending: dict[bytes, _Pending] = {}
         self._collected = RecentlyCollected()
         self._dropped = DroppedBuckets(self.minter.renew)
@@ -458,8 +460,9 @@ class ObjectStore(ObjectReader):
             if after is not before:
                 change.is_plain = is_plain(after) and (not before or is_plain(before))
                 changes.append(change)
+                shorten = change.key.startswith(self.shortened)
                 operations.append(
-                    PutRow(_TABLE, storage_key, seal(storage_key, change.key, after))
+                    PutRow(_TABLE, storage_key, seal(storage_key, change.key, after, shorten))
                     if after
                     else DeleteRow(_TABLE, storage_key)
                 )

@@ -5,6 +5,7 @@
     record       checksum (8 bytes) | body
     body         payload                                                 of one up to 510 bytes
                  u16 length of the encoded key | encoded key | payload   of one of 511
+                 the payload in a short form (`short_forms.py`)          from format 10
 
 An LMDB key has at most 511 bytes and a client's key up to 8 KiB, so the storage keys of long keys
 are cut and end in a digest. They are longer than all others, so the two kinds cannot collide. The
@@ -15,6 +16,7 @@ The checksum is half of MurmurHash3-128 over the body, seeded by the storage key
 at the wrong storage key fails it as well. It takes half the time of zlib's CRC-32 (0.28 us against
 0.5 us for 1 KiB) and misses a random error once in 2^64 instead of once in 2^32. CRC-32 is certain
 to find short bursts of errors, but errors below a file system damage whole sectors or pages.
+A short form has the second half as its checksum, so it needs no flag, and no reader can miss it.
 """
 
 import hashlib
@@ -24,10 +26,14 @@ from mmh3 import hash_bytes, mmh3_x64_128
 
 from dynamo.errors import Corrupted
 from dynamo.storage.engine import KEY_BYTES_MAX
+from dynamo.storage.short_forms import FORMS
 
 PARTITION_BYTES = 2
 """The size of the partition number in a storage key. It is big-endian, so keys sort by it.
 """
+
+SHORTENED_BYTES_MIN = 300
+"""A smaller state keeps its form, or else its tombstone would need more space than it frees."""
 
 _DIGEST_BYTES = 16
 CUT_BYTES = KEY_BYTES_MAX - _DIGEST_BYTES
@@ -67,10 +73,18 @@ def next_storage_key(storage_key: bytes) -> bytes:
     )
 
 
-def seal(storage_key: bytes, key: bytes, payload: bytes) -> bytes:
-    """Build the record of `key`: its payload with a checksum that is bound to `storage_key`."""
+def seal(storage_key: bytes, key: bytes, payload: bytes, shorten: bool = False) -> bytes:
+    """Build the record of `key`: its payload with a checksum that is bound to `storage_key`.
+
+    With `shorten` (level 5), a payload that has a short form is stored in that.
+    """
     if len(storage_key) == KEY_BYTES_MAX:
         payload = len(key).to_bytes(_LENGTH_BYTES, "big") + key + payload
+    elif shorten and len(payload) >= SHORTENED_BYTES_MIN:
+        for form in FORMS:
+            if found := form.match_state(payload):
+                short = form.tag + b"".join(found.groups())
+                return hash_bytes(short, crc32(storage_key))[_CHECKSUM_BYTES:] + short
     return hash_bytes(payload, crc32(storage_key))[:_CHECKSUM_BYTES] + payload
 
 
@@ -86,7 +100,11 @@ def unseal(storage_key: bytes, prefix_bytes: int, record: bytes) -> tuple[bytes,
         Corrupted: the record fails its checksum, or was sealed for another storage key.
     """
     body = record[_CHECKSUM_BYTES:]
-    if hash_bytes(body, crc32(storage_key))[:_CHECKSUM_BYTES] != record[:_CHECKSUM_BYTES]:
+    hashed = hash_bytes(body, crc32(storage_key))
+    if hashed[:_CHECKSUM_BYTES] != record[:_CHECKSUM_BYTES]:
+        for form in FORMS if hashed[_CHECKSUM_BYTES:] == record[:_CHECKSUM_BYTES] else ():
+            if found := form.match_short(body):
+                return storage_key[prefix_bytes:], form.layout % form.repeated(found.groups())
         raise Corrupted(f"the record of {storage_key[:64]!r} does not match its checksum")
     if len(storage_key) < KEY_BYTES_MAX:
         return storage_key[prefix_bytes:], body
@@ -102,6 +120,11 @@ def unseal_in_steps(
     To copy or hash 40 MB in one call would keep the interpreter's lock from the event loop for
     20 ms. `join` releases it.
     """
+    if len(record) <= _STEP_BYTES:  # every short form is
+        try:
+            return unseal(storage_key, prefix_bytes, bytes(record))
+        except Corrupted:
+            return None
     key, start = storage_key[prefix_bytes:], _CHECKSUM_BYTES
     if len(storage_key) == KEY_BYTES_MAX:
         key_start = start + _LENGTH_BYTES

@@ -1,15 +1,19 @@
 """Values are compressed from level 5, once for all replicas, and clients see no difference."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
 
+from chaos.model.values import incompressible
 from chaos.simulation.world import Options, until
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
+from dynamo.storage.engine import Table
+from dynamo.storage.records import PARTITION_BYTES, unseal
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 from tests.simulation.test_upgrade import install, levels, upgrade
@@ -56,16 +60,24 @@ async def change(world, key, **properties):
     await world.call("n1", lambda node: node.bucket_properties.change(Bucket(*key[:2]), properties))
 
 
+async def at_level_4(world):
+    for machine in world.machines.values():
+        machine.level_max = 4
+    await world.start_all()
+    for name in world.names:
+        await install(world, name, LEVEL_MAX)
+
+
+async def upgraded(world):
+    await upgrade(world)
+    await until(lambda: levels(world) == {LEVEL_MAX}, within_s=5)
+
+
 def test_compression_begins_at_level_5_and_a_bucket_turns_it_off():
     async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = 4
-        await world.start_all()
-        for name in world.names:
-            await install(world, name, LEVEL_MAX)
+        await at_level_4(world)
         assert await written(world) == [False, False]
-        await upgrade(world)
-        await until(lambda: levels(world) == {LEVEL_MAX}, within_s=5)
+        await upgraded(world)
         assert await compressed(world) == [False, False]
         assert await written(world) == [True, True]
         await world.ask("n3", lambda api: api.objects.touch(OBJECT, RequestOptions(ttl_s=99), 5))
@@ -75,6 +87,30 @@ def test_compression_begins_at_level_5_and_a_bucket_turns_it_off():
             await change(world, key, compression=False)
         assert await compressed(world) == [True, True]
         assert await written(world) == [False, False]
+
+    in_world(0, THREE, scenario)
+
+
+@pytest.mark.parametrize("expiry", [(), ("EX", "99")])
+def test_the_record_of_a_string_is_short_from_level_5_and_gives_back_its_state(expiry):
+    text = incompressible(200)
+
+    async def saved_bytes(world, name):
+        assert await RedisSocket(world, name).ask("SET", "k", text, *expiry) == "OK"
+        await asyncio.sleep(0.5)  # for the third replica
+        assert await RedisSocket(world, "n2").ask("GET", "k") == text
+        [(place, record)] = world.machines["n1"].disk.scan(Table.OBJECTS, b"", None, 2)
+        return 8 + len(unseal(place, PARTITION_BYTES, record)[1]) - len(record)
+
+    async def scenario(world):
+        await at_level_4(world)
+        assert await saved_bytes(world, "n1") == 0
+        await upgraded(world)
+        await install(world, "n1", LEVEL_MAX)
+        assert await saved_bytes(world, "n2") >= 70  # the clock has two actors
+        assert await RedisSocket(world, "n1").ask("FLUSHDB") == "OK"
+        await until(lambda: not world.machines["n1"].disk.count(Table.OBJECTS), within_s=9)
+        assert await saved_bytes(world, "n1") >= 95
 
     in_world(0, THREE, scenario)
 

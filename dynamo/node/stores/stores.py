@@ -7,6 +7,7 @@ trees, and its entry in the list of deleted keys (`storage/objects.py`).
 from collections.abc import Sequence
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.cluster.facts import Fact
 from dynamo.core.codec import decode_siblings
 from dynamo.core.features import Feature
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
@@ -71,6 +72,7 @@ class Stores(Part):
         self.objects = ObjectStore(engine, partition_of, ctx.rng, companions, owner)
         self.objects.is_flushed = view.generations.is_flushed
         self.objects.unverified.may_store = lambda: view.level >= Feature.UNVERIFIED_KEYS.level
+        view.on_change.append(self._follow_level)
         self.hints = HintStore(
             engine,
             partition_of,
@@ -84,6 +86,10 @@ class Stores(Part):
         self.refill = Refill(
             engine, view, has_anti_entropy=ctx.config.anti_entropy, on_begin=self.inflow.note
         )
+
+    def _follow_level(self, _fact: Fact) -> None:
+        if self._view.level >= Feature.SHORT_RECORDS.level:
+            self.objects.shortened = (_REDIS_KEY_PREFIX,)
 
     def metrics(self) -> Sequence[Metric]:
         hints, objects, engine = self.hints, self.objects, self.engine
