@@ -10,6 +10,7 @@ from prometheus_client.openmetrics.parser import (
 )
 from prometheus_client.parser import text_string_to_metric_families as text_families
 
+from chaos.model.values import incompressible
 from dynamo.core.metrics import Count, Gauge, Histogram, HistogramBuckets
 from dynamo.core.reports.verdict import judge
 from dynamo.http.resources.metrics import MetricsHandler
@@ -77,7 +78,7 @@ async def test_size_members_versions_and_verdict_can_be_alerted_on(node, talk):
 
     before = await gauges()
     assert (before["dynamo_members_down"], before["dynamo_store_free_bytes"] > 0) == (0, True)
-    await talk.put("/buckets/b/keys/k", b"x" * 5000)
+    await talk.put("/buckets/b/keys/k", incompressible(5000).encode())
     add_members(node, n2=(0,))
     after = await gauges()
     assert after["dynamo_store_bytes"] >= before["dynamo_store_bytes"] + 5000
