@@ -52,7 +52,7 @@ def test_every_reader_sees_in_a_compressed_value_what_it_sees_in_the_plain_one(v
     assert len(small) <= original_bytes(small) == len(plain) <= RATIO_MAX * len(small)
     for read in (codec.is_tombstone, codec.is_of_level_2, codec.split_value):
         assert read(small) == read(plain)
-    for read in (codec.written_death_ms, codec.index_entries):
+    for read in (codec.written_death_ms, codec.index_entries, codec.is_plain):
         assert read(encode_siblings(state_of(small))) == read(encode_siblings(state_of(plain)))
 
 
