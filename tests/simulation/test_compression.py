@@ -1,21 +1,27 @@
 """Values are compressed from level 5, once for all replicas, and clients see no difference."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from chaos.model.values import incompressible
 from chaos.simulation.world import Options, until
+from dynamo.core import codec
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, DynamoError
 from dynamo.storage.engine import Table
 from dynamo.storage.records import PARTITION_BYTES, unseal
+from tests.simulation.support.plans import draw_steady
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
+from tests.simulation.support.trial import run_plan
+from tests.simulation.test_planted_bugs import with_quorums, with_troubles
 from tests.simulation.test_upgrade import install, levels, upgrade
 
 pytestmark = pytest.mark.simulation
@@ -113,6 +119,31 @@ def test_the_record_of_a_string_is_short_from_level_5_and_gives_back_its_state(e
         assert await saved_bytes(world, "n1") >= 95
 
     in_world(0, THREE, scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+def test_the_swarm_finds_nothing_while_compression_begins_amid_splits(seed, monkeypatch):
+    plan = with_troubles(with_quorums(draw_steady(seed), 2, sloppy=True), "split", "isolate")
+    troubles = replace(plan.troubles, at_once=1, pause_s=2.0, lasts_s=1.0)  # an upgrade needs all
+    plan = replace(plan, troubles=troubles, trouble_s=12.0)
+    monkeypatch.setattr(codec, "decompressed", decompressed := Mock(wraps=codec.decompressed))
+
+    async def upgrade_soon(world):
+        await asyncio.sleep(2)
+        assert not decompressed.called
+        while levels(world) != {LEVEL_MAX}:
+            with suppress(DynamoError):
+                await upgrade(world)
+            await asyncio.sleep(0.1)
+
+    async def scenario(world):
+        await at_level_4(world)
+        result, _ = await asyncio.gather(run_plan(world, seed, plan), upgrade_soon(world))
+        assert not result.violations
+        assert decompressed.called
+
+    in_world(seed, plan.options, scenario)
 
 
 def test_the_limit_of_siblings_counts_their_original_size():

@@ -114,10 +114,12 @@ def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
     if "scan" in plan.commands.styles:  # a node that has just joined may not list yet
         excused |= {"a list could not be made"}
     excused = excused.union(*(feature.excused for feature in plan.features))
-    return in_world(seed, options, lambda world: _run(world, seed, plan), excused=excused)
+    return in_world(seed, options, lambda world: run_plan(world, seed, plan), excused=excused)
 
 
-async def _run(world: World, seed: int, plan: Plan) -> Result:
+async def run_plan(world: World, seed: int, plan: Plan) -> Result:
+    """`follow`, in a world that the caller has made."""
+
     def held_in_the_end(name: str) -> Siblings:
         return _held_by_replicas(world, name, _n_of(world, plan, key_of(name)))
 
