@@ -276,10 +276,13 @@ def doctor() -> None:
     """Check that experiments can run here, and install what is missing."""
     console = Console(highlight=False)
     probes = asyncio.run(examine(lambda line: console.print(line, markup=False)))
-    for probe in probes:
-        sign = "✔" if probe.passed else "✘"
-        console.print(f"{sign} {probe.name}: {probe.said}", markup=False)
-    if not all(probe.passed for probe in probes):
+    failed = [probe for probe in probes if not probe.passed]
+    for probe in failed:
+        console.print(f"✘ {probe.name}: {probe.said}", markup=False)
+    passed = {probe.name: probe.said for probe in probes if probe.passed}
+    server = f", with Toxiproxy {passed['Toxiproxy']}" if "Toxiproxy" in passed else ""
+    console.print(f"✔ {len(passed)} of {len(probes)} checks pass{server}", markup=False)
+    if failed:
         raise SystemExit(2)
 
 

@@ -72,6 +72,17 @@ _DECLARED_IN = {
 }
 """Lazily loaded commands, as "module:attribute". A module is imported when its command runs."""
 
+_BY_TASK = {
+    "Try it": "demo up put get delete status chaos",
+    "Watch the mechanisms": "locate hints gossip divergence tombstones",
+    "Keys and buckets": "keys touch buckets bucket bucket-type",
+    "Data types": "counter set map hll",
+    "Run a cluster": "prepare config serve cluster remove region bench",
+    "Users and certificates": "user grant revoke cert",
+    "Back up and move data": "dump restore import export backup detach compact",
+}
+"""The headings of the help, with their commands."""
+
 
 class Commands(click.Group):
     """All commands. A `DynamoError` becomes a message on standard error and exit status 1."""
@@ -86,6 +97,19 @@ class Commands(click.Group):
         if cmd_name == "flush" and not ctx.resilient_parsing:
             ctx.fail("No such command 'flush'. To remove all keys, use `dynamo bucket flush`.")
         return super().get_command(ctx, cmd_name)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self.list_commands(ctx)))
+        limit = formatter.width - width - 6  # the indent and the gap, as click counts them
+        for heading, names in _BY_TASK.items():
+            with formatter.section(heading):
+                formatter.write_dl(
+                    [
+                        (name.ljust(width), command.get_short_help_str(limit))
+                        for name in names.split()
+                        if (command := self.get_command(ctx, name))
+                    ]
+                )
 
     def invoke(self, ctx: click.Context) -> object:
         try:

@@ -1,5 +1,6 @@
 """The command line: help, usage errors, and the output of errors."""
 
+import re
 import socket
 import subprocess
 import sys
@@ -66,9 +67,10 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[KeyTarget, dict[str, ob
 # -- help ----------------------------------------------------------------------------------------
 
 
-def test_the_help_names_every_command() -> None:
-    listed = run("--help").output
-    assert [name for name in COMMANDS if f"\n  {name} " not in listed] == []
+def test_the_help_names_every_command_once_and_the_demo_first() -> None:
+    listed = re.findall(r"^  (\w[a-z-]*)  ", run("--help").output, re.M)
+    assert sorted(listed) == main.list_commands(None)
+    assert listed[0] == "demo"
 
 
 @pytest.mark.parametrize("command", COMMANDS)
