@@ -49,7 +49,8 @@ def config(name: str) -> None:
 
     For a deployment there are `dynamo.service` (systemd), `haproxy.cfg`, `prometheus.yml`,
     `alerts.yml`, `dashboard.json` (Grafana), `dump.sh` (cron), `kubernetes.yaml`, `Containerfile`
-    and `compose/compose.yaml`. `dynamo prepare` fills in the addresses of your machines.
+    with its `constraints.txt`, and `compose/compose.yaml`. `dynamo prepare` fills in the addresses
+    of your machines.
     """
     file = f"{name}.toml" if name in NAMES else _SHORT.get(name, name)
     click.echo(sample(file).encode(), nl=False)

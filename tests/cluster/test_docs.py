@@ -206,7 +206,7 @@ def test_what_is_printed_otherwise_than_shown_is_told_apart() -> None:
 
 @pytest.mark.parametrize(
     "page",
-    [*PAGES, *DESIGN, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"],
+    [*PAGES, *DESIGN, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md", ROOT / "SECURITY.md"],
     ids=lambda page: str(page.relative_to(ROOT)),
 )
 def test_links_between_pages_lead_somewhere(page: Path) -> None:
