@@ -209,6 +209,15 @@ def delete_is_not_lifted():
     return _instead(OrderPosition, "can_keep_base", lambda right, it, **_: right(it, deletes=False))
 
 
+def delete_keeps_the_floor():
+    """A SET that is stranded for more than 20 s still takes effect after a DEL."""
+    return replaced(
+        Terms,
+        "ballot_in",
+        lambda right: lambda self, term, **_: right(self, term, may_delete=False),
+    )
+
+
 def delete_of_a_miss_writes_nothing():
     """A key of which a majority holds nothing needs no tombstone."""
 

@@ -480,6 +480,10 @@ def adds_no_data(operation: Operation) -> bool:
     return type(operation) in (Look, CheckVersion, Confirm, Touch, *removals)
 
 
+NEVER_DELETING: Final = frozenset({AddInteger, Assign, Add, AddScores, PushElements})
+"""Frequent operations that cannot remove their key."""
+
+
 def has_one_winner(operation: Operation) -> bool:
     """Whether at most one of several concurrent clients may be told that this succeeded."""
     match operation:

@@ -9,6 +9,7 @@ from tests.simulation.ordering.schedules import draw_schedule, play
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 SET_BELOW_FLOOR = "a set b b?, floor c, c nx b b"
+OLD_STRANDED_SET = "b incr c c, a set b -, wait 20, b incr c c"
 TWO_STRANDED = "a nx c -, b nx c -"
 
 CAUGHT_BY = [
@@ -39,6 +40,10 @@ CAUGHT_BY = [
     (
         bugs.delete_is_not_lifted,
         "b del c c, a set b -, wait 21, b del c c, spread, a read b b, expect None",
+    ),
+    (
+        bugs.delete_keeps_the_floor,
+        f"{OLD_STRANDED_SET}, b del c c, spread, a read b b, expect None",
     ),
     (bugs.delete_of_a_miss_writes_nothing, "a nx b -, b del c c, spread, a read b b, expect None"),
     (bugs.expiry_not_written, "a lease b b, wait 1, a read b b, clocks -60, wait 5"),

@@ -29,7 +29,7 @@ from dynamo.storage.objects import ObjectStore
 FLOOR_LAG_US: Final = 10_000_000
 """The step by which the floor rises: the instant up to which replicas refuse plain SETs.
 
-The floor lags the cluster time by one or two steps.
+An update that may delete first raises it to one or two steps behind the cluster time.
 """
 
 HANDOVER_S_MAX: Final = 0.5
@@ -157,9 +157,12 @@ class Terms(Part):
         """Whether this node has neither ended a term nor heard of a higher one."""
         return not term.is_over and self._promises.terms[term.partition] == term.name
 
-    def ballot_in(self, term: Term) -> bytes:
-        """The ballot of an ordered update; b"" if `prepare` has to come first."""
-        floor_us = self._floor_us()
+    def ballot_in(self, term: Term, *, may_delete: bool = True) -> bytes:
+        """The ballot of an ordered update; b"" if `prepare` has to come first.
+
+        Only a delete needs a floor that follows the time, which costs flushes.
+        """
+        floor_us = self._floor_us() if may_delete else self._promises.floor_us
         if not self._promises.has_promised(term.partition, term.name, floor_us):
             return b""
         return stamps.term_ballot(self._cluster, floor_us, term.name)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from dynamo.core.codec import stamp_of
-from dynamo.core.datatypes.operations import CheckVersion, Hold, Update
+from dynamo.core.datatypes.operations import NEVER_DELETING, CheckVersion, Hold, Update
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, Context, Siblings
 from dynamo.core.stamps import OrderPosition, cluster_of, highest_stamps, is_own, term_of
@@ -40,8 +40,10 @@ def take_ballot(terms: Terms, request: AnyUpdateRequest) -> bool:
     if request.mode.needs_term:
         if (term := terms.current_term(request.encoded)) is None:
             return False
-        attempt.read_condition = terms.ballot_in(term)
-        if (operations := request.change.operations) and type(operations[0]) is Hold:
+        operations = request.change.operations
+        may_delete = not NEVER_DELETING.issuperset(map(type, operations))
+        attempt.read_condition = terms.ballot_in(term, may_delete=may_delete)
+        if operations and type(operations[0]) is Hold:
             attempt.hold = operations[0]
         if not attempt.read_condition or (term.holds.by_key and _must_wait(request, term)):
             return False
