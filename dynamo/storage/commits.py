@@ -7,6 +7,7 @@ load one flush serves hundreds of writes, and without load a write waits for no 
 import asyncio
 import sys
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from operator import attrgetter
 
 import msgspec
@@ -73,6 +74,10 @@ class CommitQueue:
     def __bool__(self) -> bool:
         return bool(self._next_group)
 
+    @cached_property
+    def _clock_s(self) -> Callable[[], float]:
+        return asyncio.get_running_loop().time  # Python 3.11 makes a system call to find the loop
+
     @property
     def counts(self) -> CommitCounts:
         """The numbers of flushes, batches and bytes committed since the engine was opened."""
@@ -83,7 +88,7 @@ class CommitQueue:
         """See `Engine.commit_delay_s`."""
         if not self.queued_bytes:
             return self._last_took_s
-        return max(asyncio.get_running_loop().time() - self._waits_since_s, self._last_took_s)
+        return max(self._clock_s() - self._waits_since_s, self._last_took_s)
 
     def add(self, batch: Batch, on_commit: OnCommit) -> None:
         """Gather a commit for the next group.
@@ -101,7 +106,7 @@ class CommitQueue:
                 f"{self.queued_bytes} bytes wait for the disk, the most is {self._bytes_max}"
             )
         if not self.queued_bytes:
-            self._waits_since_s = asyncio.get_running_loop().time()
+            self._waits_since_s = self._clock_s()
         self.queued_bytes += size
         self._next_group.append(QueuedCommit(batch, on_commit, size))
 
@@ -120,7 +125,7 @@ class CommitQueue:
         """Call the callback of each commit in a group, in order, with its error or None."""
         self._groups += None in errors
         if group:
-            now_s = asyncio.get_running_loop().time()
+            now_s = self._clock_s()
             self._last_took_s, self._waits_since_s = now_s - self._waits_since_s, now_s
         for commit, error in zip(group, errors, strict=True):
             self.queued_bytes -= commit.size
