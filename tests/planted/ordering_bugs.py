@@ -14,7 +14,7 @@ from dynamo.node.extensions.ordering.modes import UpdateMode, UpdateModes
 from dynamo.node.extensions.ordering.terms import Term, Terms
 from dynamo.node.extensions.updates import ordered
 from dynamo.node.extensions.updates.updater import Updater
-from dynamo.node.replica.replica import Replica
+from dynamo.node.stores.stores import Stores
 from dynamo.storage.promises import PromiseStore
 from tests.planted.replacing import replaced
 
@@ -95,7 +95,7 @@ def failed_write_is_forgotten():
 
 def replaced_record_counts():
     """Any state that replaces a damaged record repairs it."""
-    return _always(Replica, "_may_lack", False)
+    return _always(Stores, "may_lack", False)
 
 
 def no_write_back():
