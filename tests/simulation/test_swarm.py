@@ -60,7 +60,7 @@ FEW_SEEDS = (0, 1, pytest.param(2, marks=pytest.mark.slow))
 
 FRESH_CPU_S = 300.0
 
-SHORT_SEEDS = (1136, 1816, 2393, 2917, 3474, 1197, 4885, 4689, 70003, 3068, 3237, 5152)
+SHORT_SEEDS = (1136, 1816, 2393, 2917, 3474, 1197, 4885, 4689, 70003, 3068, 1005, 5152, 13)
 """Quick ones that have come upon most of `SOMETIMES` together. Others follow if they miss any."""
 
 FURTHER_SEEDS_MAX = 100
@@ -75,12 +75,14 @@ def check_holds(seed: int) -> Result:
 
 
 def next_with_a_chance(after: int, wanted: set[str]) -> int:
-    """The next seed that draws a wanted trouble, if any is wanted. Some are in one seed of 20."""
+    """The next seed that draws a wanted trouble or rare client. Some are in one seed of 20."""
     kinds = {name.removeprefix("trouble ") for name in wanted if name.startswith("trouble ")}
+    kinds |= {"sliding"} if "sliding increments" in wanted else set()
     for seed in range(after + 1, after + 1000):
         if has_outages(seed):
             continue
-        if not kinds or kinds.intersection(draw(seed).troubles.kinds):
+        plan = draw(seed)
+        if not kinds or kinds.intersection((*plan.troubles.kinds, *plan.commands.styles)):
             return seed
     pytest.fail(f"never drawn: {sorted(kinds)}")
 
@@ -113,7 +115,7 @@ def test_the_rules_hold_where_features_share_keys(seed):
 
 @pytest.mark.slow
 def test_the_rules_hold_in_every_kind_of_trouble():
-    never, last = set(SOMETIMES), len(FEW_SEEDS)
+    never, last = set(SOMETIMES), 1005  # seeds below 1000 draw no Redis clients
     for seed in (*SHORT_SEEDS, *[None] * FURTHER_SEEDS_MAX):
         if seed is None:
             seed = last = next_with_a_chance(last, never)
