@@ -47,6 +47,13 @@ class AnnouncementOrder:
         """
         return self._has_turn(at) and self._first_failed_write >= self._ends[at]
 
+    def may_follow(self, first: int, count: int, at: int) -> bool:
+        """Whether `at` may push or publish in one update with `count` requests from `first` on.
+
+        It may if no other request lies between them, since they then succeed or fail together.
+        """
+        return at == first + count and self._ends[at] == at + 1 and self.may_announce(first)
+
     def wait(self, at: int) -> None:
         """Queue a request that raised `OutOfTurn`, to be retried after the earlier requests.
 

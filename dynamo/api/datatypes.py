@@ -1,5 +1,6 @@
 """Reads and updates of data types. `objects.py` describes the arguments, and handles deletes."""
 
+from collections.abc import Iterable
 from dataclasses import replace
 from itertools import repeat
 from operator import attrgetter
@@ -21,7 +22,6 @@ from dynamo.core.datatypes.operations import (
     Look,
     Operation,
     Refusal,
-    Result,
     Update,
     feature_of_level_3,
     names_an_instant,
@@ -36,8 +36,8 @@ from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
 from dynamo.node.extensions.updates.coordinator import AppliedUpdate
+from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.node import Node
-from dynamo.node.requests.key_request import KeyRequest
 
 _RESULTS = attrgetter("results")
 
@@ -127,7 +127,7 @@ class Datatypes:
 
     def update(
         self, key: Key, update: Update, asked: RequestOptions, timeout_s: float
-    ) -> KeyRequest[list[Result]]:
+    ) -> AnyUpdateRequest:
         """Apply operations, and return the result of each.
 
         One node, while it is reachable, orders the updates of a key, so that two INCRs do not
@@ -149,9 +149,17 @@ class Datatypes:
         if asked is not NO_OPTIONS or key[:2] not in self._node.modes.ordered:
             overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
             needs_first_primary = not (overwrites and reads_all_writes(read, write))
-        return self._node.coordinator.update(
+        request: AnyUpdateRequest = self._node.coordinator.update(
             key, update, read, write, timeout_s=timeout_s, needs_first_primary=needs_first_primary
-        ).with_result(_RESULTS)
+        )
+        request.make_result = _RESULTS
+        return request
+
+    def pipeline(
+        self, first: AnyUpdateRequest, later: Iterable[AnyUpdateRequest]
+    ) -> AnyUpdateRequest:
+        """Join consecutive updates of a key, as far as they fit (`UpdateGroups.pipeline`)."""
+        return self._node.coordinator.groups.pipeline(first, later)
 
     async def change(
         self,

@@ -1,7 +1,7 @@
 """Runs a multi-key request: in order for each key, and concurrently for different keys.
 
 For example, the keys [a, b, a] form two lanes: indexes 0 and 2 for a, and index 1 for b. Requests 0
-and 1 start together, and request 2 starts when request 0 has ended.
+and 1 start together, and request 2 starts when request 0 has ended, unless both run as a group.
 
 Nothing is atomic: each key succeeds or fails by itself. Running key requests share batches, and
 each counts as one request for admission control.
@@ -9,7 +9,7 @@ each counts as one request for admission control.
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Hashable, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from dynamo.api.admission import Admission
@@ -17,12 +17,19 @@ from dynamo.api.announcements import AnnouncementOrder, OutOfTurn
 from dynamo.api.pace import WorkBudget
 from dynamo.core.steps import DECODED_BYTES_PER_STEP
 from dynamo.errors import DeadlineExceeded, DynamoError, Overloaded
+from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.requests.key_request import KeyRequest as KeyRequest
 
 _T = TypeVar("_T")
 
 Work: TypeAlias = KeyRequest[_T] | Coroutine[Any, Any, _T]
 """Awaitable work: a single key request, or a coroutine for work that needs a task."""
+
+Join: TypeAlias = Callable[[AnyUpdateRequest, Iterator[int], float], AnyUpdateRequest]
+"""Makes a group of an update and the next of its key, as `UpdateGroups.pipeline` does.
+
+It gets the update, the indexes that are left for the key, from its own on, and the seconds left.
+"""
 
 AT_ONCE_MAX: Final = 64
 """The default for how many keys of one request may be in flight."""
@@ -53,6 +60,7 @@ class Keys:
         order: AnnouncementOrder | None = None,
         at_once: int = AT_ONCE_MAX,
         admitted: int = 0,
+        join: Join | None = None,
     ) -> list[_T | DynamoError]:
         """The result or the error for each key, also if some fail.
 
@@ -65,6 +73,7 @@ class Keys:
             order: required if work may raise `OutOfTurn`; such work is retried in its turn.
             at_once: how many keys may be in flight.
             admitted: requests in flight that the front end has counted for this one.
+            join: lets the updates of a key share a write.
 
         Raises:
             Overloaded: nothing was begun.
@@ -72,7 +81,8 @@ class Keys:
         admission = self._admission
         if admission.in_flight - admitted >= admission.limit:
             raise Overloaded("this node has too many requests in flight")
-        run, left, counted = _MultiKeyRun(keys, work, is_read, order, timeout_s), len(keys), 0
+        run = _MultiKeyRun(keys, work, is_read, order, join, timeout_s)
+        left, counted = len(keys), 0
         try:
             while left:
                 more = max(min(left, at_once) - admitted, 0) - counted
@@ -97,12 +107,14 @@ class _MultiKeyRun(Generic[_T]):
         work: Callable[[int, float], Work[_T]],
         is_read: Callable[[int], bool],
         order: AnnouncementOrder | None,
+        join: Join | None,
         timeout_s: float,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._work = work
         self._is_read = is_read
         self._order = order
+        self._join = join
         # Lanes whose next request must wait to push or publish, by that request's index.
         self._waiting_lanes: dict[int, list[int]] = {}
         self._deadline_s = self._loop.time() + timeout_s
@@ -137,6 +149,9 @@ class _MultiKeyRun(Generic[_T]):
             if isinstance(one, KeyRequest):
                 pace.steps += one.size_bytes // DECODED_BYTES_PER_STEP
             lane = self._running.pop(one)
+            if type(one) is UpdateRequest and one.members:
+                count += self._finish_group(lane, one)
+                continue
             try:
                 count += self._finish(lane, one.result())
             except OutOfTurn:
@@ -154,6 +169,8 @@ class _MultiKeyRun(Generic[_T]):
         work = self._work(at, left_s)
         if isinstance(work, KeyRequest):
             work.is_timed, work.turns = at % AT_ONCE_MAX == 0, self._slow_read_slots
+            if len(lane) > 1 and self._join is not None and type(work) is UpdateRequest:
+                work = self._join(work, reversed(lane), left_s)
             work.owner = asyncio.current_task()
             work.begin(self._on_done)
             self._running[work] = lane
@@ -167,13 +184,27 @@ class _MultiKeyRun(Generic[_T]):
         if not self._wakeup.done():
             self._wakeup.set_result(None)
 
-    def _finish(self, lane: list[int], result: _T | DynamoError) -> int:
+    def _finish_group(self, lane: list[int], group: AnyUpdateRequest) -> int:
+        """Take the results of a group. If it had no effect, all further requests run singly."""
+        if not group.members[0].is_over:
+            self._join = None
+            self._ready_lanes.appendleft(lane)
+            return 0
+        for member in group.members:
+            try:
+                result = member.result()
+            except DynamoError as error:
+                result = error.with_traceback(None)
+            self._finish(lane, result, goes_on=member is group.members[-1])
+        return len(group.members)
+
+    def _finish(self, lane: list[int], result: _T | DynamoError, *, goes_on: bool = True) -> int:
         finished_indexes = [first := lane.pop()]
         while lane and self._is_read(first) and self._is_read(lane[-1]):
             finished_indexes.append(lane.pop())
         for at in finished_indexes:
             self.results[at] = result
-        if lane:
+        if lane and goes_on:
             self._ready_lanes.appendleft(lane)
         if (order := self._order) is not None:
             is_failed_write = isinstance(result, DynamoError) and not self._is_read(first)

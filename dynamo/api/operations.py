@@ -1,6 +1,7 @@
 """Runs any number of data type operations on any keys, as the Redis protocol needs."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -33,7 +34,7 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
-from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 
 _ONLY_LOOK: Final = (LOOK,)
 _MEMBER_BYTES: Final = 256  # memory overhead of each decoded member or field
@@ -82,10 +83,29 @@ class Operations:
                 operations = _defer_announcements(operations)
             return self._key_request_for(key, looks.get(at, operations), left_s, memory)
 
+        def later(indexes: Iterator[int], left_s: float) -> Iterator[AnyUpdateRequest]:
+            first = next(indexes)
+            with suppress(OutOfTurn, DynamoError):  # `work` raises it again in its turn
+                for count, at in enumerate(indexes, 1):
+                    key, operations = steps[at]
+                    if reads[at]:
+                        return
+                    if order is not None and not order.may_follow(first, count, at):
+                        operations = _defer_announcements(operations)
+                    request = self._key_request_for(key, operations, left_s, memory)
+                    assert isinstance(request, UpdateRequest), "it is no read"
+                    request.is_timed = False
+                    yield request
+
+        def join(
+            first: AnyUpdateRequest, indexes: Iterator[int], left_s: float
+        ) -> AnyUpdateRequest:
+            return self._datatypes.pipeline(first, later(indexes, left_s))
+
         try:
             keys = [key for key, _ in steps]
             done = await self._keys.many(
-                keys, work, timeout_s, is_read=reads.__getitem__, order=order
+                keys, work, timeout_s, is_read=reads.__getitem__, order=order, join=join
             )
         except Overloaded as error:
             return [error.with_traceback(None)] * len(steps)
@@ -157,7 +177,8 @@ class Operations:
             memory.admit_pop()
         timeout_s += extra_time_s(operations)
         request = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
-        return request.with_result(partial(self._update_results, operations, memory))
+        request.make_result = partial(self._update_results, operations, memory)
+        return request
 
     def _read_outcome(
         self, memory: AnswerMemory | None, request: KeyRequest[Any]

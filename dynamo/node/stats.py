@@ -35,6 +35,8 @@ class Counters:
     node_gets: Annotated[int, "reads this node coordinated"] = 0
     node_puts: Annotated[int, "writes this node coordinated"] = 0
     coord_redirs: Annotated[int, "writes forwarded to a primary of their key"] = 0
+    updates_grouped: Annotated[int, "updates that shared a write with others of their key"] = 0
+    updates_pipelined: Annotated[int, "commands that shared a write with their pipeline"] = 0
     reads_unmet: Annotated[int, "reads that failed their quorum or their deadline"] = 0
     writes_unmet: Annotated[int, "writes that failed their quorum or their deadline"] = 0
     reads_hedged: Annotated[int, "reads that asked more replicas because one was late"] = 0

@@ -6,7 +6,7 @@ missing is made, and a key or field of which nothing is left is gone, unless `Ke
 """
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta, Struct
@@ -378,6 +378,15 @@ class Update(Struct, frozen=True, array_like=True):
     confirms: bool = True
 
 
+class GroupUpdate(Update, frozen=True):
+    """The operations of several ordered commands. It needs level 5.
+
+    Where one of the commands might fare otherwise alone, the whole update is refused.
+    """
+
+    is_group: bool = True  # tells it from an `Update` on the wire
+
+
 class Refusal(enum.Enum):
     """Why an operation had no effect."""
 
@@ -492,6 +501,17 @@ def has_one_winner(operation: Operation) -> bool:
         case AddScores(only_if="missing") | Pop():
             return True
     return False
+
+
+def can_be_grouped(operations: Iterable[Operation]) -> bool:
+    """Whether these may share an update with other commands: none can abort it, or copies a key."""
+    for operation in operations:
+        kind = type(operation)
+        if kind in (CheckVersion, Hold, Restore, MergeDumped, Confirm):
+            return False
+        if type(operation) is Script and operation.is_early:
+            return False
+    return True
 
 
 def announces(operation: Operation) -> bool:

@@ -41,6 +41,7 @@ from dynamo.core.datatypes.operations import (
     Append,
     Confirm,
     Delete,
+    GroupUpdate,
     Refusal,
     Result,
     Script,
@@ -61,7 +62,7 @@ from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.siblings import Context, Siblings, join_contexts
 from dynamo.core.stamps import inherited_stamps
-from dynamo.core.steps import Steps
+from dynamo.core.steps import SCRIPT_STEPS_MAX, Steps
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
 
@@ -76,6 +77,9 @@ APPENDED_BYTES_MAX = 2**30
 
 RANKED_MAX = 2**19
 """Limits the members that one update's `Trim`s and `Pop`s sort in a key without chunks."""
+
+GROUP_ANSWER_BYTES_MAX: Final = 2**20
+"""Limits the results of a group, since its pops are admitted before any of them has its memory."""
 
 LATE_MS: Final = 500
 SETTLED_MS: Final = 1000
@@ -341,6 +345,10 @@ def _results(
     An atomic update stops at the first refusal.
     """
     results, told_bytes, copied_bytes, work = [], 0, 0, Steps()
+    if is_group := type(update) is GroupUpdate:
+        if not draft.moment.is_ordered:
+            raise BadRequest("only ordered commands share an update")
+        bytes_max = min(bytes_max, GROUP_ANSWER_BYTES_MAX)
     bulk = in_bulk(draft, update) if may_be_bulk(draft, update) else None
     for operation in update.operations:
         if bulk is not None and (applied := next(bulk)) is not None:
@@ -349,6 +357,11 @@ def _results(
             result = draft.apply(operation)
         elif run_script is not None and draft.moment.encoding >= 3:
             result = run_script(operation, draft, work)
+            work.steps += 1  # gives the next script another seed
+            if is_group:
+                if work.steps >= SCRIPT_STEPS_MAX:
+                    raise BadRequest("the scripts of a group have used the time of one")
+                told_bytes += sum([len(channel) + len(text) for channel, text in result.messages])
         else:
             raise NotReady("this node does not know yet that the cluster runs scripts")
         results.append(result)

@@ -37,6 +37,7 @@ from dynamo.node.extensions.space.quorum_space import QuorumSpace
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.extensions.updates.emptied import EmptiedKeys
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder
+from dynamo.node.extensions.updates.groups import UpdateGroups
 from dynamo.node.extensions.updates.hooks import ExtensionHooks
 from dynamo.node.extensions.updates.script_runner import ScriptRunner
 from dynamo.node.extensions.updates.update import UpdateSteps
@@ -221,12 +222,14 @@ class Assembly(Foundation, ABC):
         batcher = Batcher(ctx, view, time, replica, senders, reader, writer, observers)
         contexts = WholeContexts(ctx.me, self.stores.known, senders.send)
         puts = PutSteps(ctx, view, batcher, writer, contexts)
+        groups = UpdateGroups(ctx, view, batcher, observers)
         updates = UpdateSteps(
             view,
             time,
             modes,
             terms,
             batcher.begin,
+            groups,
             UpdateForwarder(ctx, view, senders.epochs, terms, batcher.forwarder),
             reader,
             Updater(ctx, view, time, replica, modes, terms, forests, self.script_runner.run),
@@ -234,7 +237,7 @@ class Assembly(Foundation, ABC):
             UpdateWriter(ctx, writer, forests, chunks, self._space),
         )
         self.coordinator = DataTypeCoordinator(
-            ctx, view, time, modes, batcher, writer, puts, updates, observers
+            ctx, view, time, modes, batcher, writer, puts, updates, groups, observers
         )
         self.forwarded = ForwardedWrites(ctx, (puts, updates), self._is_serving)
 

@@ -204,6 +204,14 @@ class Replica(Part):
         except StorageError:
             return None
 
+    def newest_copy(self, key: bytes) -> bytes:
+        """The state that the next write of a key builds on, also if it is not durable yet.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        return self._objects.newest(key) or MISSING
+
     def own_copies(self, keys: Sequence[bytes], version_only: Sequence[bool]) -> list[bytes | None]:
         """`own_copy` for each key. The conditions that all keys share are checked once."""
         is_plain = not self.fetcher.is_needed and self._refill.is_over and not self._unverified

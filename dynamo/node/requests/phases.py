@@ -73,6 +73,7 @@ class WriteAttempt(Struct, eq=False):
         sends_until_s: loop time after which its state must not be sent any more.
         read_condition: sent with its read, which replicas may then refuse. A put has none.
         write_condition: the same for its state.
+        is_cached: its batch has just read the local copy, so a small one is in the page cache.
         written: the encoded state with its dot; empty if it left a missing key missing.
     """
 
@@ -80,4 +81,5 @@ class WriteAttempt(Struct, eq=False):
     sends_until_s: float = 0.0
     read_condition: bytes = b""
     write_condition: bytes = b""
+    is_cached: bool = False
     written: bytes = b""

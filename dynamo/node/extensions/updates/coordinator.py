@@ -28,6 +28,7 @@ from dynamo.core.values import Value
 from dynamo.errors import DynamoError, NotReady, QuorumError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.ordering.modes import UpdateModes
+from dynamo.node.extensions.updates.groups import UpdateGroups
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.update import UpdateSteps
 from dynamo.node.extensions.updates.updater import keeps_resets, quorums_for
@@ -86,9 +87,11 @@ class DataTypeCoordinator(Coordinator):
         writer: Writer,
         puts: PutSteps,
         updates: UpdateSteps,
+        groups: UpdateGroups,
         observers: Observers,
     ) -> None:
         super().__init__(ctx, batcher, puts, observers, self._encode_served)
+        self.groups = groups
         self._ctx = ctx
         self._view = view
         self._regions = view.regions
@@ -124,9 +127,9 @@ class DataTypeCoordinator(Coordinator):
             OutcomeUnknown: also if an operation with one winner was contested.
             RequestError: as for `get` and `put`, or no replica has seen the update's context.
         """
-        self._view.require(Feature.DATA_TYPES)
+        if (level := self._view.level) < Feature.DATA_TYPES.level:
+            self._view.require(Feature.DATA_TYPES)
         encoded, until_s = self._encode_key(key), self._clock_s() + timeout_s
-        level = self._view.level
         if self._regions.region_config.prefixes and any(
             is_claim(one, level) for one in update.operations
         ):

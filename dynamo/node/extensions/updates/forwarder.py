@@ -28,6 +28,8 @@ def to_message(
     request: AnyUpdateRequest, quorum: list[int], epoch: int, *, is_relay: bool = False
 ) -> ForwardUpdate:
     """The message that asks a primary to coordinate an update, or only to relay it."""
+    if request.members:
+        request.require_members()
     key, update, is_traced = request.encoded, pack(request.change), request.trace is not None
     known, r = encode_context(request.known) if request.known else b"", request.read
     return ForwardUpdate(key, update, known, r.needed, r.pr, quorum, is_traced, epoch, is_relay)

@@ -1,6 +1,6 @@
 """The key request of an update, with what only updates need."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Any, TypeVar
 
@@ -10,6 +10,7 @@ from dynamo.core.datatypes.operations import Hold, MergeDumped, Result, Update
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Clock, Context, Siblings
+from dynamo.errors import NotReady
 from dynamo.node.extensions.ordering.modes import UpdateMode
 from dynamo.node.extensions.ordering.terms import Term
 from dynamo.node.requests.key_request import WriteRequest
@@ -58,6 +59,10 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     Attributes:
         mode: whether it is ordered or merged.
         known: what the client's session has seen of the key before.
+        members: the updates that it runs, if this node has made it as a group (`groups.py`).
+        is_pipeline: its members are commands of one client, and were not begun.
+        has_waited: it has waited for the read of another update, and does not wait again.
+        is_alone: its group was refused, so it joins no other.
         results: one for each operation.
         clock: the encoded clock of the key afterwards.
     """
@@ -65,6 +70,10 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     change: Update
     mode: UpdateMode = UpdateMode.MERGE
     known: Context | None = None
+    members: Sequence["UpdateRequest[Any]"] = ()
+    is_pipeline: bool = False
+    has_waited: bool = False
+    is_alone: bool = False
     attempt: UpdateAttempt = field(default_factory=UpdateAttempt)
     results: list[Result] = field(default_factory=list)
     clock: bytes = b""
@@ -76,6 +85,11 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         """Its operation, if it restores a key."""
         operations = self.change.operations
         return only if len(operations) == 1 and type(only := operations[0]) is MergeDumped else None
+
+    def require_members(self) -> None:
+        """Refuse a group if a member was cancelled, since its pop would lose a job."""
+        if not self.is_pipeline and None in map(attrgetter("on_done"), self.members):
+            raise NotReady("a client of the group has left")
 
     def follow_up(self, update: Update) -> "UpdateRequest[Siblings]":
         """An extra update on behalf of this one. Its result is the state that it has read."""

@@ -1,7 +1,7 @@
 """An update of a data type, step by step (`UpdateSteps.run`). Usually a batch does steps 1 to 4.
 
 In an ordered Redis database, `ordered.py` adds a ballot to step 2 and a stamp to step 3, and steps
-5 and 6 are not needed.
+5 and 6 are not needed. Several commands on a key may take the steps together (`groups.py`).
 
 1. A primary coordinates. With `needs_first_primary` it is the first that can be reached, even if
    this node is a primary too. One node then applies the key's updates, so their results follow
@@ -33,7 +33,7 @@ from dynamo.core.chunks.forest import Unfinished
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_clock, decode_context
-from dynamo.core.datatypes.operations import Restore, Result, Update
+from dynamo.core.datatypes.operations import GroupUpdate, Restore, Result, Update
 from dynamo.core.datatypes.versions import pack, unpacker
 from dynamo.core.features import Feature
 from dynamo.core.ids import Key, NodeId
@@ -50,6 +50,7 @@ from dynamo.node.extensions.ordering.modes import UpdateModes
 from dynamo.node.extensions.ordering.terms import CannotCoordinate, Terms
 from dynamo.node.extensions.updates import ordered
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder, to_message
+from dynamo.node.extensions.updates.groups import UpdateGroups
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.updater import Updater, quorums_for
 from dynamo.node.extensions.updates.writer import UpdateWriter
@@ -70,6 +71,8 @@ LARGE_UPDATES_MAX: Final = 6
 """The most updates of large collections in one turn of the loop. Each takes about 1 ms."""
 
 _unpack_update = unpacker(Update, "an update")
+_unpack_group = unpacker(GroupUpdate, "a group of commands")
+_GROUP_START: Final = pack(GroupUpdate(()))[:1]  # the length of its array
 _unpack_results = unpacker(list[Result], "the results of an update")
 
 
@@ -86,6 +89,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         modes: UpdateModes,
         terms: Terms,
         begin: Callable[[AnyKeyRequest], None],
+        groups: UpdateGroups,
         forwarder: UpdateForwarder,
         reader: Reader,
         updater: Updater,
@@ -97,6 +101,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         self._modes = modes
         self._terms = terms
         self._begin = begin
+        self.gather = groups.gather
+        self._groups = groups
         self._forwarder = forwarder
         self._reader = reader
         self._updater = updater
@@ -105,6 +111,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
 
     async def run(self, request: AnyUpdateRequest) -> None:
         forwarder, sender, pause_s = self._forwarder, request.forwarded, 0.0
+        if self._groups.reading.get(request.encoded) is request:
+            self._groups.release(request.encoded)
         if sender is not None and sender.is_relay:
             await forwarder.relay(request, self._writer.route_of(request), sender.node)
             return
@@ -159,7 +167,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     def from_message(
         self, message: ForwardUpdate, key: Key, quorum: WriteQuorum, asked: IncomingCall
     ) -> UpdateRequest[UpdateDone]:
-        update = _unpack_update(message.update)
+        is_group = message.update.startswith(_GROUP_START)
+        update: Update = (_unpack_group if is_group else _unpack_update)(message.update)
         request = UpdateRequest(
             self._begin, _reply, key, message.key, asked.deadline_s, steps=self, change=update
         )
@@ -195,9 +204,13 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         if not ordered.take_ballot(self._terms, request):
             return FallbackReason.TERM
         self._updater.begin_read(request)
+        if request.attempt.term is not None:
+            self._groups.reading[request.encoded] = request
         return None
 
     def after_read(self, request: AnyUpdateRequest) -> FallbackReason | None:
+        if self._groups.reading.get(request.encoded) is request:
+            self._groups.release(request.encoded)
         if request.known or request.change.context:
             return FallbackReason.CONTEXT
         if self._update_writer.space.may_lack(request.encoded, request.write):
@@ -212,6 +225,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         return FallbackReason.EXPIRY if settles else None
 
     def may_repeat(self, request: AnyUpdateRequest) -> bool:
+        if request.members:  # each is repeated by itself
+            return False
         if not request.mode.is_stamped or self._view.level < Feature.ORDERED_FLUSH.level:
             return True
         copies_flushed_key = Restore in map(type, request.change.operations)
@@ -265,15 +280,16 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     def end(self, request: AnyUpdateRequest) -> None:
         if request.attempt.term is not None:
             ordered.end(request, request.attempt.term)
-        if request.error is not None:
-            return
-        if (updated := request.attempt.updated) is not None:
+            if self._groups.reading.get(request.encoded) is request:
+                self._groups.release(request.encoded)
+        if request.error is None and (updated := request.attempt.updated) is not None:
             request.results, request.clock = updated.results, clock_of(request.attempt.written)
             if updated.due_ms is not None and self._time.now_ms() > updated.due_ms:
                 reason = "it was stored too late: the old expiry had passed, or a claim took 3 s"
                 request.error = request.unknown_outcome(reason)
-                return
-        if request.session is not None and request.clock:
+        if request.members:
+            self._groups.end(request)
+        elif request.session is not None and request.error is None and request.clock:
             self._writer.record_in(request.session, request, decode_clock(request.clock))
 
 

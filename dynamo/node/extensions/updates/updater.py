@@ -180,6 +180,8 @@ class Updater:
         self, request: AnyUpdateRequest, held: Siblings, actor: Actor, minted_count: int
     ) -> Siblings:
         """The state of a key after an update that has read `request.state`. It may run twice."""
+        if request.members:
+            request.require_members()
         time, update, before = self._time, request.change, held.merge(request.state)
         has_flushes = self._view.generations.known or TAG_BYTE in request.encoded
         generation = self._generation_of(request.encoded) if has_flushes else 0

@@ -14,11 +14,11 @@ from dynamo.core.chunks.forest import Unfinished
 from dynamo.core.chunks.heads import content_bytes, roots_in, roots_of
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import decode_siblings, encode_siblings
-from dynamo.core.datatypes.operations import Delete, adds_no_data
+from dynamo.core.datatypes.operations import Delete, GroupUpdate, Script, adds_no_data
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Siblings
 from dynamo.core.tally import QuorumVerdict, Tally
-from dynamo.errors import ChunksMissing, DeadlineExceeded, DynamoError, NoRoom, OutOfSpace
+from dynamo.errors import ChunksMissing, DeadlineExceeded, DynamoError, NoRoom, NotReady, OutOfSpace
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import QUICK_S, ChunkCopier
 from dynamo.node.extensions.collections.forests import KeyForests
@@ -63,6 +63,8 @@ class UpdateWriter:
             if roots_in(request.state):
                 await self._supply_newcomers(request, until_s)
             if self.space.may_lack(request.encoded, request.write):
+                if type(request.change) is GroupUpdate:
+                    raise NotReady("space is short, so each command is judged alone")
                 spaces = await self.space.ask(request.encoded)
                 attempt.check_space = partial(self._check_space, request, spaces)
             await self._writer.wait_for_disk(request)
@@ -136,7 +138,8 @@ class UpdateWriter:
             await writer.until_met(request)
             return
         except OutOfSpace as error:
-            if not _is_removal(request, request.state, decode_siblings(attempt.written)):
+            after = decode_siblings(attempt.written)
+            if not (_is_removal(request, request.state, after) or _may_hide_removal(request)):
                 if not error.acks:  # the next update builds on it only if a replica has it
                     writer.versions.forget(request.encoded)
                 raise
@@ -188,6 +191,14 @@ def _can_spare(request: AnyUpdateRequest, route: Route, nodes: Container[NodeId]
     others = [slot for slot in route.slots if slot.node not in nodes and not slot.stands_in_for]
     tally = Tally(request.write, others, route.preference.sets, route.preference.machines)
     return tally.verdict is not QuorumVerdict.LOST
+
+
+def _may_hide_removal(request: AnyUpdateRequest) -> bool:
+    """Whether this is a group of which a member alone might have had the reserves."""
+    update = request.change
+    return type(update) is GroupUpdate and any(
+        adds_no_data(one) or type(one) is Script for one in update.operations
+    )
 
 
 def _is_removal(request: AnyUpdateRequest, before: Siblings, after: Siblings) -> bool:

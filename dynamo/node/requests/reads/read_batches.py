@@ -5,6 +5,10 @@ key exists or `notfound_ok` is set. If a peer takes longer than its 95th percent
 primary is asked as well. In any other case the key's answers go to a `Read`, which asks the
 remaining primaries at once and decides by its tally.
 
+A read with a ballot also accepts a peer that is behind this node, as is usual while a key is being
+written. The merge of the two answers is this node's copy, and the write that follows repairs the
+peer.
+
 So a batched read behaves like a read of all primaries whose other requests are slow, and has the
 same guarantees. The primaries that had no part in a client's read are checked later
 (`late_checks.py`). A read before a write needs no such check, as the write goes to all of them.
@@ -15,7 +19,7 @@ from typing import Final
 from msgspec import Struct
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import clock_of, decode_siblings
+from dynamo.core.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.needs import fewest, needs_of
 from dynamo.core.receipts import QuorumTrace
@@ -47,6 +51,7 @@ class _BatchedRead(Struct, eq=False):
         answers: those objects and clocks, and when they came.
         hedges: how many spares were asked.
         is_open: the batch may still decide it.
+        is_unanimous: no peer is behind.
         of_all: the read of all primaries that has taken over, and gets the further answers.
     """
 
@@ -60,6 +65,7 @@ class _BatchedRead(Struct, eq=False):
     clock: bytes | None = None
     hedges: int = 0
     is_open: bool = True
+    is_unanimous: bool = True
     of_all: Read | None = None
 
     def account(self) -> QuorumTrace:
@@ -161,15 +167,31 @@ class ReadBatches:
                 self.hand_over(key, FallbackReason.FAILED, needs_object=False)
                 continue
             key.is_open, request.phase, request.account = False, HAS_READ, key.account
-            request.primaries = request.holders = len(answers)
+            request.primaries, request.holders = len(answers), len(answers) * key.is_unanimous
             requests.append(request)
-            if request.is_counted and not isinstance(request, WriteRequest):
+            if isinstance(request, WriteRequest):
+                request.attempt.is_cached = key.me in answers
+            elif request.is_counted:
                 preference = key.route.preference
                 for node in dict(key.route.slots) if key.hedges else key.choice.spares:
                     if node not in answers and node not in preference.newcomers:
                         expect(node, request.encoded, key.clock or b"", request.read.n)
         if requests:
             self._were_read(requests)
+
+    def takes_own_copy(self, key: _BatchedRead, clock: bytes) -> bool:
+        """Let a read with a ballot find the newest local state, if that covers a peer's clock."""
+        if not key.request.attempt.read_condition or key.sources != (key.me,) or not key.state:
+            return False
+        try:
+            newest = self._replica.newest_copy(key.request.encoded)
+            covers = decode_clock(clock_of(newest)).covers
+            if not (covers(decode_clock(clock)) and covers(decode_clock(clock_of(key.state)))):
+                return False
+        except DynamoError:
+            return False
+        key.state, key.is_unanimous = newest, False
+        return True
 
     def hedge(self, key: _BatchedRead, late: NodeId, questions: "_OutgoingReads") -> None:
         """Ask a spare primary, because the node `late` takes longer than usual.
@@ -309,7 +331,7 @@ class _PeerReads:
                 key.answers[node] = data, came_s
                 if (
                     clock is None
-                    or clock != key.clock
+                    or (clock != key.clock and not batches.takes_own_copy(key, clock))
                     or not (data or key.request.read.notfound_ok)
                 ):
                     batches.hand_over(key, FallbackReason.DIFFER, needs_object=False)

@@ -1,0 +1,228 @@
+"""Runs several ordered commands on one key as one update, with one read and one write.
+
+A *group* is an update whose operations are those of its *members*, as in a MULTI. Its members are
+the commands of a pipeline, or the updates that begin in one turn of the loop or have waited for the
+same read. A group may be forwarded, and be a member of another at its coordinator.
+
+Example: while a coordinator reads a counter for one INCR, three more arrive. They wait until that
+read has ended. Then they read once, add 3, write once, and are answered with 2, 3 and 4.
+
+1. Each member has begun before the group's read, and ends after its write. So all can take effect
+   at the group's place in the order of the key, one after the other.
+2. A group has the earliest deadline of its members, and the limits of one update.
+3. It is refused without effect wherever a member might fare otherwise alone: at any limit
+   (`core/datatypes/updates.py`), if space is short (`writer.py`), or if a client has left
+   (`UpdateRequest.require_members`). Operations that can abort their update join no group.
+4. After any error without effect, each member runs alone. So every refusal that a client gets is
+   its own. After any other outcome no member runs again, so none takes effect twice.
+
+No rule depends on the wait, which only makes groups larger.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
+from operator import attrgetter
+from typing import Final
+
+from dynamo.core.datatypes.operations import GroupUpdate, can_be_grouped
+from dynamo.core.features import Feature
+from dynamo.core.quorum import majority
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.ordering.modes import UpdateMode
+from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
+from dynamo.node.extensions.updates.updater import quorums_for
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.requests.batcher import Batcher
+from dynamo.node.requests.observers import Observers
+
+OPERATIONS_MAX: Final = 64
+"""The most operations in a group, and so the most commands that share an unknown outcome."""
+
+WAIT_S_MAX: Final = 0.02
+"""The longest wait for the read of another update."""
+
+DEADLINES_APART_S_MAX: Final = 0.05
+"""The most time that a member gives up for the deadline of its group."""
+
+_ORDERED: Final = UpdateMode.ORDERED
+
+
+class UpdateGroups:
+    """Makes groups, and gives their members their outcomes. Keys are encoded.
+
+    Attributes:
+        reading: by key, the last ordered update that a batch has admitted, until `release`.
+    """
+
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, batcher: Batcher, observers: Observers
+    ) -> None:
+        self.reading: dict[bytes, AnyUpdateRequest] = {}
+        self._ctx = ctx
+        self._view = view
+        self._batcher = batcher
+        self._observers = observers
+        self._waiting: dict[bytes, tuple[list[AnyUpdateRequest], asyncio.TimerHandle]] = {}
+
+    def gather(self, requests: list[AnyUpdateRequest]) -> list[AnyUpdateRequest]:
+        """What to begin now for the updates of a batch. The others wait, or are in a group."""
+        begun: list[AnyUpdateRequest] = []
+        by_key: dict[bytes, list[AnyUpdateRequest]] = {}
+        for request in requests:
+            by_key.setdefault(request.encoded, []).append(request)
+        for key, of_key in by_key.items():
+            if len(of_key) == 1 and key not in self.reading:
+                begun += of_key
+                continue
+            joining: list[AnyUpdateRequest] = []
+            for request in of_key:
+                if not self._may_join(request):
+                    begun.append(request)
+                elif key in self.reading and not request.has_waited:
+                    self._wait(request)
+                else:
+                    joining.append(request)
+            for members in self._split(joining):
+                begun.append(self._group_of(members) if len(members) > 1 else members[0])
+        return begun
+
+    def pipeline(
+        self, first: AnyUpdateRequest, later: Iterable[AnyUpdateRequest]
+    ) -> AnyUpdateRequest:
+        """The group of `first` and as many `later` updates of its key as fit, or else `first`.
+
+        None of them is begun. If the group ends and its members have not, it had no effect, and the
+        caller runs them one by one.
+        """
+
+        def joining() -> Iterator[AnyUpdateRequest]:
+            for requests in ([first], later):
+                for request in requests:
+                    if not self._may_join(request, is_begun=False):
+                        return
+                    yield request
+
+        if len(members := next(self._split(joining()), [])) < 2:
+            return first
+        group = self._group_of(members)
+        group.is_pipeline = True
+        return group
+
+    def release(self, key: bytes) -> None:
+        """End the wait for the read of a key."""
+        self.reading.pop(key, None)
+        if key in self._waiting:
+            requests, timer = self._waiting.pop(key)
+            timer.cancel()
+            self._batcher.resume(requests)
+
+    def end(self, group: AnyUpdateRequest) -> None:
+        """End the members of a group that has ended, or let them run alone."""
+        members, account, group.account = group.members, group.account, None
+        if group.on_done is None:  # nobody waits for this pipeline
+            return
+        if getattr(group.error, "definite", False):
+            if not group.is_pipeline:
+                for member in members:
+                    member.is_alone = True
+                self._batcher.resume(members)
+            return
+        start = 0
+        for member in members:
+            stop = start + len(member.change.operations)
+            member.results, start = group.results[start:stop], stop
+            member.acks, member.clock, member.account = group.acks, group.clock, account
+            if group.error is not None:
+                member.error = copy(group.error)  # callers change their errors
+            if group.is_pipeline:
+                member.on_done, member.began_s, member.owner = _ignore, group.began_s, group.owner
+        if group.is_pipeline:
+            self._ctx.counters.updates_pipelined += len(members)
+            self._observers.began(members)
+        else:
+            self._ctx.counters.updates_grouped += len(members)
+        self._batcher.end(members)
+
+    def _may_join(self, request: AnyUpdateRequest, *, is_begun: bool = True) -> bool:
+        update, sender, view = request.change, request.forwarded, self._view
+        return (
+            request.mode is _ORDERED
+            and view.level >= Feature.GROUPS.level
+            and not (request.is_alone or (is_begun and request.on_done is None))
+            and not (request.session or request.known or update.context or update.is_atomic)
+            and not (sender and (sender.is_relay or sender.message.epoch != view.ring.epoch))
+            and can_be_grouped(update.operations)
+        )
+
+    def _wait(self, request: AnyUpdateRequest) -> None:
+        if (key := request.encoded) not in self._waiting:
+            self._waiting[key] = [], self._ctx.loop.call_later(WAIT_S_MAX, self.release, key)
+        self._waiting[key][0].append(request)
+        request.has_waited = True
+
+    def _split(self, requests: Iterable[AnyUpdateRequest]) -> Iterator[list[AnyUpdateRequest]]:
+        """Cut updates into runs that each fit one group, in their order."""
+        members: list[AnyUpdateRequest] = []
+        count = size_bytes = 0
+        earliest_s = latest_s = 0.0
+        needs = None
+        for request in requests:
+            try:
+                its_bytes = request.steps.size_bytes(request)
+            except OverflowError:  # it will be refused
+                its_bytes = self._batcher.bytes_max
+            its_count, its_needs = len(request.change.operations), _needs_of(request)
+            count, size_bytes = count + its_count, size_bytes + its_bytes
+            earliest_s = min(earliest_s, request.deadline_s)
+            latest_s = max(latest_s, request.deadline_s)
+            if (
+                its_needs != needs
+                or count > OPERATIONS_MAX
+                or size_bytes > self._batcher.bytes_max
+                or latest_s - earliest_s > DEADLINES_APART_S_MAX
+            ):
+                if members:
+                    yield members
+                members, count, size_bytes, needs = [], its_count, its_bytes, its_needs
+                earliest_s = latest_s = request.deadline_s
+            members.append(request)
+        if members:
+            yield members
+
+    def _group_of(self, members: Sequence[AnyUpdateRequest]) -> AnyUpdateRequest:
+        first = members[0]
+        operations = [one for member in members for one in member.change.operations]
+        update = GroupUpdate(tuple(operations))
+        read, write = quorums_for(update, first.read, first.write)
+        return UpdateRequest(
+            first.begins,
+            _ignore,
+            first.key,
+            first.encoded,
+            min(map(attrgetter("deadline_s"), members)),
+            read=read,
+            write=write,
+            # It must leave time for the way back to any member's sender.
+            forwarded=next(filter(None, map(attrgetter("forwarded"), members)), None),
+            is_counted=False,
+            on_done=_ignore,
+            began_s=self._ctx.stopwatch_s(),
+            steps=first.steps,
+            needs_first_primary=True,
+            change=update,
+            mode=_ORDERED,
+            members=members,
+        )
+
+
+def _needs_of(request: AnyUpdateRequest) -> tuple[object, ...]:
+    """What the members of a group have in common. Ordered updates all need most primaries."""
+    read, write = request.read, request.write
+    least = majority(write.n)
+    primaries = max(read.pr, least), max(write.pw, least)
+    return request.encoded, read.r, write.n, write.w, write.dw, write.node_confirms, primaries
+
+
+def _ignore(_request: object) -> None:
+    """The result of a group is that of its members."""
