@@ -13,6 +13,7 @@ from dynamo.node.extensions.ordering.acceptor import Acceptor
 from dynamo.node.extensions.ordering.modes import UpdateMode, UpdateModes
 from dynamo.node.extensions.ordering.terms import Term, Terms
 from dynamo.node.extensions.updates import ordered
+from dynamo.node.extensions.updates.groups import UpdateGroups
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.stores.stores import Stores
 from dynamo.storage.promises import PromiseStore
@@ -260,6 +261,35 @@ def absorbs_from_a_minority():
 def claims_without_a_term():
     """Where updates merge, a claim ignores the ordered updates that are still under way."""
     return _always(UpdateModes, "claims_need_terms", False)
+
+
+# -- groups --------------------------------------------------------------------------------------
+
+
+def group_is_repeated():
+    """The members of a group run alone after any error, also if it may have been stored."""
+
+    def end(right, groups, group):
+        if group.error is not None:
+            group.error.definite = True
+        right(groups, group)
+
+    return _instead(UpdateGroups, "end", end)
+
+
+@contextmanager
+def pipeline_runs_backwards():
+    """Any order will do for the members of a group, also for those of a pipeline."""
+
+    def group_of(right, groups, members):
+        return right(groups, members[::-1])
+
+    def end(right, groups, group):
+        right(groups, group)
+        group.members = group.members[::-1]
+
+    with _instead(UpdateGroups, "_group_of", group_of), _instead(UpdateGroups, "end", end):
+        yield
 
 
 # -- reads ---------------------------------------------------------------------------------------

@@ -50,6 +50,8 @@ SOMETIMES = (
     "read_repairs",
     "stand_ins_asked",
     "coord_redirs",
+    "updates_grouped",
+    "updates_pipelined",
     "commits_failed",
     f"promised in {HEALTHY}",
     f"promised in {DEGRADED}",

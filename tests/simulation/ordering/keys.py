@@ -3,7 +3,7 @@
 import asyncio
 import math
 from collections import Counter
-from itertools import dropwhile
+from itertools import chain, dropwhile
 
 from dynamo.api.databases import DATABASES
 from dynamo.core.ids import Key
@@ -88,6 +88,21 @@ class JudgedKey:
             return await self._transaction(connection)
         return await self._invoke(connection, kind, self._last_seen)
 
+    async def ask_pipeline(self, node):
+        """Send a few commands of its mix at once."""
+        kinds = [kind for kind in self.kinds if kind != "watch"]
+        sent = []
+        for kind in self._rng.choices(kinds, k=self._rng.choice([2, 3])):
+            sent.append(one := self._begin_drawn(node, kind, self._last_seen))
+            one.follows = sent[-2] if len(sent) > 1 else None
+        lines = [one.lines(self.name) for one in sent]
+        selected, *replies = await RedisConnection(self._world, node).send(
+            f"SELECT {self.database}", *chain(*lines)
+        )
+        for one, own in zip(sent, lines, strict=True):
+            self._end_with(one, [selected, *replies[: len(own)]])
+            del replies[: len(own)]
+
     async def _transaction(self, connection):
         """As redis-py's `transaction`: WATCH, read, and then write if the key has not changed."""
         read = await self._invoke(connection, "get", before=[f"WATCH {self.name}"])
@@ -102,17 +117,23 @@ class JudgedKey:
         return write
 
     async def _invoke(self, connection, kind, expected=None, before=()):
+        one = self._begin_drawn(connection.node, kind, expected)
+        replies = await connection.send(f"SELECT {self.database}", *before, *one.lines(self.name))
+        self._end_with(one, replies)
+        return one
+
+    def _begin_drawn(self, node, kind, expected):
         if kind in POPS.values():
             expected = self._rng.choice([1, 1, 3])
         elif "{named}" in SEMANTICS[kind].lines:
             expected = self._rng.choice(self._added[-6:])[: 1 if kind == "lrem" else 12]
         elif kind not in ("ifeq", "swap", "watch"):
             expected = None
-        one = self.begin(connection.node, kind, expected)
-        replies = await connection.send(f"SELECT {self.database}", *before, *one.lines(self.name))
+        return self.begin(node, kind, expected)
+
+    def _end_with(self, one, replies):
         errors = [reply for reply in replies if isinstance(reply, Error)]
         self.end(one, (errors or replies)[-1])
-        return one
 
     def begin(self, node, kind, expected=None, members=0):
         """Enter a command into the history. The caller sends it, and calls `end` or `withdraw`."""

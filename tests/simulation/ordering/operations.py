@@ -240,6 +240,7 @@ class Invocation:
         sent_s: `began_s` by the loop's clock.
         failed_s: when its node answered with an error.
         pipeline: the same for equal commands that were sent in one.
+        follows: the command before it in a pipeline of different ones.
     """
 
     kind: str
@@ -255,6 +256,7 @@ class Invocation:
     sent_s: float = 0.0
     failed_s: float = math.inf
     pipeline: object = None
+    follows: object = None
 
     @property
     def is_acknowledged(self):

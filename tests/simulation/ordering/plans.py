@@ -27,6 +27,7 @@ class OrderingPlan:
         rounds: of `commands` for each key. Before some, dead keys are collected.
         pause_s: mean time between two commands for a key. One takes about 10 ms.
         fickle: the share of commands that go to another node than the last.
+        grouped: the share of commands that are a pipeline, and of those that have a twin.
         collects: the share of rounds that wait for the collector.
         has_cut_link: one link is cut throughout, and nothing else fails.
     """
@@ -39,6 +40,7 @@ class OrderingPlan:
     commands: int = 7
     pause_s: float = 0.02
     fickle: float = 0.6
+    grouped: float = 0.0
     ttls_s: Sequence[float] = (0.02, 0.1, 0.5)
     clocks_ms: int = 0
     collects: float = 0.0
@@ -82,6 +84,7 @@ def draw(seed):
         fickle=rng.choice([0.3, 0.6, 1.0]),
         clocks_ms=rng.choice([0, 50, 400]),
         collects=rng.choice([0.0, 0.0, 0.4]),
+        grouped=random.Random(f"{seed}/groups").choice([0.0, 0.15, 0.3]),
         repairs=rng.random() < 0.5,
     )
     if (choice := rng.random()) < 0.1:

@@ -4,6 +4,7 @@ linearizable  One order of the commands explains every reply. An acknowledged co
               between its request and its reply; one with an unknown outcome at any later time, or
               nowhere. A value expires once, and when its TTL says so. A flush, a rename and a
               restore have one place too. A later DEL or flush can rule an unknown outcome out.
+              A command of a pipeline comes after the one before it, if that was acknowledged.
 fresh         A plain GET shows what such an order gives after all commands that were acknowledged
               before it began. Each GET may have an order of its own, so it may show a write that
               is not acknowledged, and the next GET the older value.
@@ -119,6 +120,8 @@ class _KeySearch(OrderSearch):
         certain = [one for one in history if one.is_acknowledged]
         super().__init__(certain + unknown, (first, None), lambda one: (one.began_s, one.ended_s))
         self._error_s, self._evicts_from_s = error_s, evicts_from_s
+        bits = {one: 1 << number for number, one in enumerate(certain)}
+        self._needs = {one: bits.get(one.follows, 0) for one in certain + unknown}
         # These need no coordinator, so they can outlast a DEL, with all that has built on them.
         is_ordered = not any(one.kind in ("set", "setex", "replace", "restore") for one in unknown)
         self._ruled_out_by = {
@@ -144,6 +147,8 @@ class _KeySearch(OrderSearch):
         for number in ready:
             one = self.calls[number]
             if one.began_s > expired_by_s or self.placed & self._ruled_out_by.get(one, 0):
+                continue
+            if self._needs[one] & ~self.placed:
                 continue
             if one.pipeline and (one.pipeline, one.outcome) in pipelines:
                 continue

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.planted.ordering_bugs import updates_merge
+from tests.planted.ordering_bugs import group_is_repeated, pipeline_runs_backwards, updates_merge
 from tests.search import SEARCH
 from tests.simulation.ordering.keys import PLAIN_READS
 from tests.simulation.ordering.messages import MessageFaults
@@ -16,11 +16,14 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 BUSY = OrderingPlan(pause_s=0.005)
 HOSTILE = replace(BUSY, faults=MessageFaults(stranded=0.2, lost=0.1, slow=0.1, unforwarded=0.5))
+GROUPED = replace(HOSTILE, grouped=0.3)
 
 WORLDS = {
     **{f"event {event}": replace(HOSTILE, events=[event] * 3) for event in EVENTS},
     **{f"past {past}": replace(HOSTILE, past=past) for past in PASTS},
     "tombstones_collected": replace(HOSTILE, mixes=["set nx getdel del"], collects=1.0),
+    "updates_grouped": GROUPED,
+    "updates_pipelined": replace(GROUPED, events=["restart", "cut"]),
 }
 """By what must have happened in them."""
 
@@ -50,6 +53,18 @@ def test_a_rule_that_ordering_keeps_is_broken_if_updates_merge(rule):
             if any(one.rule == rule for one in follow(seed, plan).violations):
                 return
     pytest.fail(f"no world of {SEEDS_MAX} breaks the rule {rule!r}")
+
+
+@pytest.mark.parametrize("bug", [group_is_repeated, pipeline_runs_backwards])
+def test_a_wrong_rule_for_groups_is_caught(bug):
+    plan = replace(GROUPED, mixes=["incr"])
+    for seed in range(SEEDS_MAX):
+        with bug():
+            if any(one.rule == "linearizable" for one in follow(seed, plan).violations):
+                break
+    else:
+        pytest.fail(f"no world of {SEEDS_MAX} shows it")
+    assert not follow(seed, plan).violations
 
 
 @pytest.mark.thorough

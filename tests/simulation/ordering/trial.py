@@ -138,7 +138,11 @@ class OrderingTrial:
             if node is None or rng.random() < self.plan.fickle:
                 node = rng.choice(self.world.names)
             if self.world.machines[node].serving and not key.is_used_up:
-                group.create_task(key.ask(node))
+                share = self.plan.grouped
+                is_pipeline = share and rng.random() < share
+                group.create_task(key.ask_pipeline(node) if is_pipeline else key.ask(node))
+                if share and rng.random() < share:
+                    group.create_task(key.ask(node))
 
     async def _await_collection(self):
         """Until a replica has collected a key. The others are about to."""

@@ -1,0 +1,215 @@
+"""Commands that share an update are answered as if each had run alone."""
+
+import asyncio
+import random
+from collections import deque
+
+import pytest
+
+from chaos.simulation.world import Options, until
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Pop, Update
+from dynamo.core.ids import Key
+from dynamo.errors import DeadlineExceeded
+from dynamo.node.extensions.updates.groups import OPERATIONS_MAX
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.redis_clients import Error, RedisConnection, redis
+from tests.simulation.support.scenario import in_world
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+KEY = Key(b"redis", b"0", b"k")
+BOTH_PLACES = pytest.mark.parametrize("rank", [0, 1], ids=["coordinator", "forwarder"])
+
+
+def story(scenario, level=None):
+    """The scenario gets the world, and the primaries of the key `k`."""
+
+    async def run(world):
+        for machine in world.machines.values() if level else ():
+            machine.level_max = level
+        await world.start_all()
+        await asyncio.sleep(1)
+        await redis(world, "n1", "DEL k")  # begins the term
+        await scenario(world, primaries(world.node("n1"), KEY))
+
+    in_world(0, Options(partitions=8), run, excused=["a write could not be stored"])
+
+
+async def from_many(world, node, commands):
+    replies = await asyncio.gather(*(redis(world, node, one) for one in commands))
+    return [reply for (reply,) in replies]
+
+
+async def from_one(world, node, commands):
+    return await redis(world, node, *commands)
+
+
+def shared(world):
+    return sum(world.counted()[name] for name in ("updates_grouped", "updates_pipelined"))
+
+
+def script(source):
+    return "EVAL", source, "1", "k"
+
+
+def begin_pop(api, timeout_s=2.0):
+    return api.datatypes.update(KEY, Update((Pop(Kind.LIST, 1),)), NO_OPTIONS, timeout_s)
+
+
+@pytest.mark.parametrize("send", [from_many, from_one])
+class TestMembers:
+    @BOTH_PLACES
+    def test_share_one_write_and_count_singly(self, send, rank):
+        @story
+        async def _(world, nodes):
+            before = world.counted()
+            assert await send(world, nodes[rank], ["INCR k"] * 12) == [*range(1, 13)]
+            await asyncio.sleep(0.5)
+            added = world.counted() - before
+            assert 0 < added["vnode_puts"] <= 3
+            assert added["node_puts"] == shared(world) == 12
+
+    def test_each_script_and_each_spop_draws_for_itself(self, send):
+        @story
+        async def _(world, nodes):
+            draws = [script("return math.random(1e9)")] * 12
+            assert len({*await send(world, nodes[1], draws)}) == 12 == shared(world)
+            await redis(world, "n1", ("SADD", "k", *map(str, range(1000))))
+            popped = sorted(map(int, await send(world, nodes[1], ["SPOP k"] * 12)))
+            assert len({*popped}) == 12
+            assert popped[-1] - popped[0] > 100
+
+    def test_a_failed_script_is_undone_alone(self, send):
+        @story
+        async def _(world, nodes):
+            fails = script("redis.call('incrby', KEYS[1], 100) error('no')")
+            replies = await send(world, nodes[1], ["INCR k", fails, "LPOP k"] * 4)
+            assert replies[::3] == [1, 2, 3, 4]
+
+    def test_an_endless_script_does_not_use_the_time_of_the_next(self, send):
+        @story
+        async def _(world, nodes):
+            counts, endless = script("return redis.call('incr', KEYS[1])"), script("while 1 do end")
+            first, refused, last = await send(world, nodes[1], [counts, endless, counts])
+            assert (first, "takes too long" in refused) == (1, True)
+            assert last == 2 or "busy with long scripts" in last
+
+    def test_large_answers_are_made_singly(self, send):
+        @story
+        async def _(world, nodes):
+            await redis(world, "n1", ("RPUSH", "k", *["x" * 400_000] * 4))
+            replies = await send(world, nodes[1], ["LPOP k"] * 4)
+            assert [*map(len, replies)] == [400_000] * 4
+            assert not shared(world)
+
+    @pytest.mark.parametrize("full", [(0, 1, 2), (1, 2)], ids=str)
+    def test_pops_beside_pushes_lose_no_job_to_full_disks(self, send, full):
+        @story
+        async def _(world, nodes):
+            await redis(world, "n1", ("RPUSH", "k", *"abcdef"))
+            await asyncio.sleep(1)
+            for at in full:
+                disk = world.machines[nodes[at]].disk
+                disk.full, disk.reserve_bytes = True, 2**20
+            spaces = [world.node(nodes[at]).stores.objects.space for at in full]
+            await until(lambda: all(space.has_given_up for space in spaces), within_s=5)
+            for job in "abcdef":
+                pushed, popped = await send(world, nodes[0], [f"RPUSH k {'x' * 900}", "LPOP k"])
+                assert popped == job
+            assert pushed.startswith("OOM")
+
+    def test_nothing_is_shared_below_level_5(self, send):
+        async def scenario(world, nodes):
+            assert sorted(await send(world, nodes[1], ["INCR k"] * 6)) == [*range(1, 7)]
+            assert not shared(world)
+
+        story(scenario, level=4)
+
+
+def test_a_group_is_bounded():
+    @story
+    async def _(world, nodes):
+        before = world.counted()["coord_redirs"]
+        await from_many(world, nodes[1], ["INCR k"] * (2 * OPERATIONS_MAX + 2))
+        assert world.counted()["coord_redirs"] - before == 3
+
+
+def test_a_member_that_is_cancelled_during_the_read_takes_no_job():
+    @story
+    async def _(world, nodes):
+        async def pop(api):
+            (cancelled := begin_pop(api)).begin(lambda _: None)
+            world.loop.call_later(1e-5, cancelled.cancel)
+            return await begin_pop(api)
+
+        await redis(world, "n1", "RPUSH k a b c")
+        await world.ask(nodes[0], pop)
+        assert await redis(world, "n1", "LRANGE k 0 -1") == [["b", "c"]]
+
+
+def test_a_member_without_time_takes_no_job_and_fails_no_other():
+    @story
+    async def _(world, nodes):
+        async def pop(api):
+            (hurried := begin_pop(api, 1e-5)).begin(lambda _: None)
+            await begin_pop(api, 0.045)
+            return hurried.error
+
+        await redis(world, "n1", "RPUSH k a b c")
+        error = await world.ask(nodes[0], pop)
+        assert (type(error), error.definite) == (DeadlineExceeded, True)
+        assert await redis(world, "n1", "LRANGE k 0 -1") == [["b", "c"]]
+
+
+@BOTH_PLACES
+def test_a_watch_that_fails_aborts_only_its_own_commands(rank):
+    @story
+    async def _(world, nodes):
+        await (watcher := RedisConnection(world, nodes[rank])).ask("WATCH k")
+        await redis(world, "n1", "INCR k")
+        watched = watcher.ask("MULTI", "INCRBY k 100", "EXEC", "INCR k")
+        others = from_many(world, nodes[rank], ["INCR k"] * 6)
+        (*_, done, after), others = await asyncio.gather(watched, others)
+        assert (done, sorted([after, *others])) == (None, [*range(2, 9)])
+
+
+def test_a_push_joins_no_group_ahead_of_a_write_that_fails():
+    @story
+    async def _(world, nodes):
+        too_many = "SADD", "other", *map(str, range(10_001))
+        replies = await redis(world, nodes[1], "RPUSH k a", too_many, "RPUSH k b")
+        assert [*map(type, replies)] == [int, Error, Error]
+
+
+def test_increments_beside_a_flush_count_once():
+    @story
+    async def _(world, _nodes):
+        async def client(at):
+            for field in range(5 * at, 5 * at + 5):
+                await redis(
+                    world, world.names[at % 3], f"HINCRBY k {field} 1", f"HINCRBY k -{field} 1"
+                )
+
+        for _ in range(4):
+            await redis(world, "n1", "DEL k")
+            await asyncio.gather(redis(world, "n1", "FLUSHDB"), *map(client, range(12)))
+            assert {*(await redis(world, "n1", "HVALS k"))[0]} == {"1"}
+
+
+def test_pipelines_at_both_ends_of_a_large_list_answer_as_a_deque():
+    @story
+    async def _(world, nodes):
+        rng, model = random.Random(0), deque()
+        for pushes in [0.9, 0.9, 0.5, 0.5, 0.2, 0.1, 0.1, 0.8, 0.0]:
+            commands, wanted = [], []
+            for end in rng.choices("LR", k=60):
+                if rng.random() < pushes:
+                    commands.append(f"{end}PUSH k {(text := rng.randbytes(100).hex())}")
+                    (model.append if end == "R" else model.appendleft)(text)
+                    wanted.append(len(model))
+                else:
+                    commands.append(f"{end}POP k")
+                    wanted.append((model.pop if end == "R" else model.popleft)() if model else None)
+            assert await redis(world, nodes[1], *commands, "LRANGE k 0 -1") == [*wanted, [*model]]
