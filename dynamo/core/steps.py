@@ -9,9 +9,6 @@ from typing import Final
 DECODED_BYTES_PER_STEP: Final = 32
 """Bytes of a stored value decoded per step. It may be a data type of many small members."""
 
-SCRIPT_STEPS_MAX: Final = 200_000
-"""The CPU limit in microseconds for all scripts of one update, including their commands."""
-
 
 class Steps:
     """Counts the work done for one client, request or script, in steps of about a microsecond.

@@ -43,14 +43,15 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS
 from dynamo.core.ids import Key
-from dynamo.core.steps import SCRIPT_STEPS_MAX, Steps
+from dynamo.core.steps import Steps
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import BadRequest
 
 SOURCE_BYTES_MAX: Final = 32 * 2**10
 """The size limit of a script, since Lua's compiler takes quadratic time for some sources."""
 
-STEPS_MAX: Final = SCRIPT_STEPS_MAX
+STEPS_MAX: Final = 200_000
+"""The CPU limit in microseconds for all scripts of one update, including their commands."""
 
 NOT_COMPILED: Final = "ERR Error compiling script (new function)"
 TOO_LONG: Final = (

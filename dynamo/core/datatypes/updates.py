@@ -62,7 +62,7 @@ from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.siblings import Context, Siblings, join_contexts
 from dynamo.core.stamps import inherited_stamps
-from dynamo.core.steps import SCRIPT_STEPS_MAX, Steps
+from dynamo.core.steps import Steps
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
 
@@ -359,8 +359,6 @@ def _results(
             result = run_script(operation, draft, work)
             work.steps += 1  # gives the next script another seed
             if is_group:
-                if work.steps >= SCRIPT_STEPS_MAX:
-                    raise BadRequest("the scripts of a group have used the time of one")
                 told_bytes += sum([len(channel) + len(text) for channel, text in result.messages])
         else:
             raise NotReady("this node does not know yet that the cluster runs scripts")

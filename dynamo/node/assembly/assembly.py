@@ -232,7 +232,7 @@ class Assembly(Foundation, ABC):
             groups,
             UpdateForwarder(ctx, view, senders.epochs, terms, batcher.forwarder),
             reader,
-            Updater(ctx, view, time, replica, modes, terms, forests, self.script_runner.run),
+            Updater(ctx, view, time, replica, modes, terms, forests, self.script_runner),
             writer,
             UpdateWriter(ctx, writer, forests, chunks, self._space),
         )

@@ -11,8 +11,8 @@ read has ended. Then they read once, add 3, write once, and are answered with 2,
    at the group's place in the order of the key, one after the other.
 2. A group has the earliest deadline of its members, and the limits of one update.
 3. It is refused without effect wherever a member might fare otherwise alone: at any limit
-   (`core/datatypes/updates.py`), if space is short (`writer.py`), or if a client has left
-   (`UpdateRequest.require_members`). Operations that can abort their update join no group.
+   (`core/datatypes/updates.py`, `script_runner.py`), if space is short (`writer.py`), or if a
+   client has left (`request.py`). Operations that can abort their update join no group.
 4. After any error without effect, each member runs alone. So every refusal that a client gets is
    its own. After any other outcome no member runs again, so none takes effect twice.
 

@@ -15,6 +15,9 @@ from dynamo.lua.sandbox import Sandbox
 TURN_STEPS_MAX: Final = STEPS_MAX
 """The script steps allowed per turn of the loop: one endless script, or about 2,000 usual ones."""
 
+GROUP_STEPS_MAX: Final = TURN_STEPS_MAX // 2
+"""Groups are refused once a turn has used this many, which leaves the rest to single scripts."""
+
 
 class ScriptRunner:
     """Runs Lua scripts. Raises `Overloaded` if others have used up this loop turn's steps."""
@@ -39,6 +42,14 @@ class ScriptRunner:
         result = run_script(self._sandbox, script, draft, work, self._audience)
         self._count(work.steps - before)
         return result
+
+    def run_in_group(self, script: Script, draft: Draft, work: Steps) -> Result:
+        """As `run`, but a script that may have lacked time for another's sake refuses its group."""
+        if self._turn_steps < GROUP_STEPS_MAX:
+            result = self.run(script, draft, work)
+            if self._turn_steps < GROUP_STEPS_MAX:
+                return result
+        raise Overloaded("this node is busy with long scripts")
 
     def _require_time(self, own: Steps) -> None:
         if self._turn_steps >= TURN_STEPS_MAX and not own.steps:

@@ -16,13 +16,13 @@ from dynamo.core.datatypes import updates
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
     Delete,
+    GroupUpdate,
     Remove,
     Update,
     has_one_winner,
     makes_no_members,
     names_an_instant,
 )
-from dynamo.core.datatypes.updates import RunScript
 from dynamo.core.dumps.restoring import state_after_restore
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.features import Feature
@@ -36,6 +36,7 @@ from dynamo.node.extensions.ordering.modes import UpdateMode, UpdateModes
 from dynamo.node.extensions.ordering.terms import Terms
 from dynamo.node.extensions.updates import ordered
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
+from dynamo.node.extensions.updates.script_runner import ScriptRunner
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.replica.replica import Replica
@@ -87,7 +88,7 @@ class Updater:
         modes: UpdateModes,
         terms: Terms,
         forests: KeyForests,
-        run_script: RunScript,
+        scripts: ScriptRunner,
     ) -> None:
         self._clock_s = ctx.clock_s
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
@@ -98,7 +99,7 @@ class Updater:
         self._modes = modes
         self._terms = terms
         self._forests = forests
-        self._run_script = run_script
+        self._scripts = scripts
         self._last_read_s = 0.0
 
     def begin_read(self, request: AnyUpdateRequest) -> None:
@@ -234,8 +235,10 @@ class Updater:
         if (dumped := request.dumped) is not None:
             updated = state_after_restore(before, actor, minted_count, dumped, moment, bytes_max)
         else:
+            scripts = self._scripts
+            run_script = scripts.run_in_group if type(update) is GroupUpdate else scripts.run
             updated = updates.state_after_update(
-                before, actor, minted_count, update, moment, bytes_max, self._run_script
+                before, actor, minted_count, update, moment, bytes_max, run_script
             )
         if updated.is_stamped:
             self._require_time(request)
