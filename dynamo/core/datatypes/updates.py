@@ -357,7 +357,6 @@ def _results(
             result = draft.apply(operation)
         elif run_script is not None and draft.moment.encoding >= 3:
             result = run_script(operation, draft, work)
-            work.steps += 1  # gives the next script another seed
             if is_group:
                 told_bytes += sum([len(channel) + len(text) for channel, text in result.messages])
         else:

@@ -221,7 +221,7 @@ async def test_commands_that_have_not_begun_in_time_are_refused(monkeypatch):
         held = HeldUpdates(at)
         held._slow_path = hang
         held.let_go.set()
-        replies = await at.talk.pipeline(*[("INCR", "a")] * 3)
+        replies = await at.talk.pipeline(*[("SET", "a", 1)] * 3)  # these share no write
         assert [reply.code for reply in replies] == ["ERR", "TRYAGAIN", "TRYAGAIN"]
 
 
