@@ -43,12 +43,12 @@ async def repeating(world, *commands):
 
 
 def test_a_pipeline_that_runs_out_of_time_loses_no_job():
-    @story(apart(0.012))
+    @story(apart(0.018))
     async def _(world, _first, second, _third):
         await say(world, second, ("RPUSH", "k", *JOBS))
         replies = []
-        for _ in range(3):
-            replies += await RedisConnection(world, second).ask(*["LPOP k"] * 64)
+        for _ in range(3):  # the reads keep the pops from sharing a write
+            replies += (await RedisConnection(world, second).ask(*["LPOP k", "LLEN k"] * 32))[::2]
         assert {one.split()[0] for one in replies if isinstance(one, Error)} == {"TRYAGAIN"}
         popped = [one for one in replies if not isinstance(one, Error)]
         assert popped + await say(world, second, "LRANGE k 0 -1") == JOBS
