@@ -1,12 +1,13 @@
 """Decides whether a node lags: it answers heartbeats, but its disk or network does not keep up.
 
 A node's *delay* is its round trip to a majority plus the time that its commits take. It lags if
-that is long, and several times the delay of most nodes. So if all are slow, none lags.
+that is long, and several times the delay of half the nodes that it reaches, itself included. So if
+all are slow, none lags. Half is enough, as a node on a bad network may reach one of two peers only.
 """
 
 import math
 from collections.abc import Sequence
-from statistics import median_high
+from statistics import median_low
 from typing import Final
 
 CHECK_INTERVAL_S: Final = 0.5
@@ -40,7 +41,7 @@ class LagDetector:
         """Compare the own delay with those of peers. An unknown one supports the last verdict."""
         self._slow_checks = self._slow_checks + 1 if delay_s > DELAY_S_MAX else 0
         unknown_s = 0.0 if self.is_lagging else math.inf
-        usual_s = median_high([delay_s, *(unknown_s if one is None else one for one in peers_s)])
+        usual_s = median_low([delay_s, *(unknown_s if one is None else one for one in peers_s)])
         limit_s, kept_up_s = max(DELAY_S_MAX, FACTOR * usual_s), now_s - self._behind_at_s
         if self.is_lagging:
             if delay_s > limit_s / 2:  # a delay near the limit must not flap

@@ -24,11 +24,13 @@ def verdicts(checks):
         (3, [3, 0.01, *QUICK], True),
         (3, [3, 3, *QUICK], False),
         (3, [None, 0.01], False),
-        (3, [0.01], False),
+        (3, [0.01], True),
+        (3, [3], False),
+        (3, [None], False),
         (3, [], False),
     ],
 )
-def test_a_node_lags_only_far_behind_a_majority(delay_s, peers_s, lags):
+def test_a_node_lags_only_far_behind_half_of_the_nodes(delay_s, peers_s, lags):
     assert [*verdicts([(delay_s, peers_s)] * 3)] == [False, False, lags]
 
 
