@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import random
 from dataclasses import replace
 
 import pytest
@@ -70,7 +71,7 @@ def test_a_node_that_is_away_for_longer_than_the_ttl_brings_nothing_back(bug):
         await world.start_all()
         await put(world, "n1", b"old", w=3)
         world.crash("n3")
-        await put(world, "n1", b"new" * 100, ttl_s=1)
+        await put(world, "n1", random.Random(1).randbytes(300), ttl_s=1)
         await asyncio.sleep(12)
         waiting = world.node("n2").maintenance.expired.waiting
         await world.start_all()

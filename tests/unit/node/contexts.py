@@ -26,7 +26,8 @@ def cluster_time(now_ms=lambda: 0):
 
 def stores_with(**stores):
     """The given stores, on a disk that was never lost."""
-    return SimpleNamespace(refill=SimpleNamespace(is_over=True, may_lack=lambda _: False), **stores)
+    refill = SimpleNamespace(is_over=True, may_lack=lambda _: False)
+    return SimpleNamespace(refill=refill, may_lack=refill.may_lack, **stores)
 
 
 def replica_with(*, objects, hints, **given):
