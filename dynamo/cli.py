@@ -101,6 +101,8 @@ class Commands(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, self.list_commands(ctx)))
         limit = formatter.width - width - 6  # the indent and the gap, as click counts them
+        formatter.write_paragraph()
+        formatter.write_heading("Commands")  # scripts look for it
         for heading, names in _BY_TASK.items():
             with formatter.section(heading):
                 formatter.write_dl(
