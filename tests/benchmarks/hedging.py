@@ -16,12 +16,18 @@ import tempfile
 import time
 from pathlib import Path
 
+from chaos.model.values import incompressible
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port
 
 PHASE_S = 1.0
 TARGET = b" /buckets/b/keys/k HTTP/1.1\r\nHost: localhost\r\n"
-PUT = b"PUT" + TARGET + b"Content-Type: text/plain\r\nContent-Length: 1024\r\n\r\n" + bytes(1024)
+PUT = (
+    b"PUT"
+    + TARGET
+    + b"Content-Type: text/plain\r\nContent-Length: 1024\r\n\r\n"
+    + incompressible(1024).encode()
+)
 GET = b"GET" + TARGET + b"\r\n"
 
 

@@ -18,6 +18,7 @@ from statistics import median
 import uvloop
 
 from chaos.host.ports import free_ports
+from chaos.model.values import incompressible
 from dynamo.bench.cpu import cpu_s
 from dynamo.bench.report import interpreter
 from dynamo.local.cluster import LocalCluster
@@ -66,7 +67,8 @@ async def _compare(redis, cluster, port, rounds, duration_s):
     await redis.preload()
     await over_http(cluster.urls, 0.5)
     async with connected(port) as talk:
-        sets = [("SET", f"key:{key:012}", bytes(VALUE_BYTES)) for key in range(KEYS)]
+        value = incompressible(VALUE_BYTES).encode()
+        sets = [("SET", f"key:{key:012}", value) for key in range(KEYS)]
         assert set(await talk.pipeline(*sets)) == {"OK"}
     turn = CONNECTIONS * DEPTH  # so that redis-benchmark sends no more than it is asked to
     keys = max(round(duration_s * _KEYS_A_SECOND / turn), 1) * turn

@@ -13,6 +13,7 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
+from chaos.model.values import incompressible
 from dynamo import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.regions import DelayProxy
@@ -49,7 +50,8 @@ async def link_bytes(regions) -> float:
 async def fill(regions, keys: int) -> None:
     async with Client(regions["eu"].urls) as client:
         for start in range(0, keys, 1000):
-            page = {f"old{number}": bytes(1024) for number in range(start, start + 1000)}
+            names = (f"old{number}" for number in range(start, start + 1000))
+            page = dict.fromkeys(names, incompressible(1024).encode())
             await client.bucket("shared").put_many(page)
     began_s = time.monotonic()
     await share(regions, "default", "shared", within_s=3600)

@@ -23,6 +23,7 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
+from chaos.model.values import incompressible
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port
@@ -32,7 +33,7 @@ SAMPLE_S = 10.0
 FORGOTTEN_S_MAX = 600.0
 
 BODY = b"x" * 100
-EXPIRING = b"x" * 1024
+EXPIRING = incompressible(1024).encode()
 
 
 class Deletes:
