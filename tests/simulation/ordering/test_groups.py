@@ -50,6 +50,11 @@ def shared(world):
     return sum(world.counted()[name] for name in ("updates_grouped", "updates_pipelined"))
 
 
+def terms_begun(world):
+    metrics = (one for node in world.running() for one in node.metrics)
+    return sum(one.read() for one in metrics if one.name == "coordinator_changes")
+
+
 def script(source):
     return "EVAL", source, "1", "k"
 
@@ -104,8 +109,9 @@ class TestMembers:
             assert [*map(len, replies)] == [400_000] * 4
             assert not shared(world)
 
+    @BOTH_PLACES
     @pytest.mark.parametrize("full", [(0, 1, 2), (1, 2)], ids=str)
-    def test_pops_beside_pushes_lose_no_job_to_full_disks(self, send, full):
+    def test_full_disks_cost_no_job_and_no_change_of_coordinator(self, send, full, rank):
         @story
         async def _(world, nodes):
             await redis(world, "n1", ("RPUSH", "k", *"abcdef"))
@@ -115,9 +121,10 @@ class TestMembers:
                 disk.full, disk.reserve_bytes = True, 2**20
             spaces = [world.node(nodes[at]).stores.objects.space for at in full]
             await until(lambda: all(space.has_given_up for space in spaces), within_s=5)
+            terms = terms_begun(world)
             for job in "abcdef":
-                pushed, popped = await send(world, nodes[0], [f"RPUSH k {'x' * 900}", "LPOP k"])
-                assert popped == job
+                pushed, popped = await send(world, nodes[rank], [f"RPUSH k {'x' * 900}", "LPOP k"])
+                assert (popped, terms_begun(world)) == (job, terms)
             assert pushed.startswith("OOM")
 
     def test_nothing_is_shared_below_level_5(self, send):

@@ -18,7 +18,14 @@ from dynamo.core.datatypes.operations import Delete, GroupUpdate, Script, adds_n
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Siblings
 from dynamo.core.tally import QuorumVerdict, Tally
-from dynamo.errors import ChunksMissing, DeadlineExceeded, DynamoError, NoRoom, NotReady, OutOfSpace
+from dynamo.errors import (
+    ChunksMissing,
+    DeadlineExceeded,
+    DynamoError,
+    NoRoom,
+    OutOfSpace,
+    Overloaded,
+)
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import QUICK_S, ChunkCopier
 from dynamo.node.extensions.collections.forests import KeyForests
@@ -64,7 +71,8 @@ class UpdateWriter:
                 await self._supply_newcomers(request, until_s)
             if self.space.may_lack(request.encoded, request.write):
                 if type(request.change) is GroupUpdate:
-                    raise NotReady("space is short, so each command is judged alone")
+                    # After `NotReady`, a sender would make another primary the coordinator.
+                    raise Overloaded("space is short, so each command is judged alone")
                 spaces = await self.space.ask(request.encoded)
                 attempt.check_space = partial(self._check_space, request, spaces)
             await self._writer.wait_for_disk(request)
