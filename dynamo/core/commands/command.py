@@ -40,6 +40,9 @@ class Caller(Protocol):
     def now_ms(self) -> int:
         """The cluster's time."""
 
+    def now_us(self) -> int:
+        """An instant in that millisecond, for TIME."""
+
     def seed(self) -> int:
         """A new seed of at most 63 bits, for commands that pick random members."""
 

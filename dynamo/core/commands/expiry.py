@@ -97,5 +97,5 @@ def ttl(scale: Scale) -> Planner:
 
 def time(caller: Caller, _: Words) -> CommandPlan:
     """TIME: the cluster's time, by which keys expire."""
-    seconds, milliseconds = divmod(caller.now_ms(), 1000)
-    return ready([b"%d" % seconds, b"%d" % (milliseconds * 1000)])
+    seconds, microseconds = divmod(caller.now_us(), 10**6)
+    return ready([b"%d" % seconds, b"%d" % microseconds])

@@ -99,11 +99,15 @@ def run_script(
     draft: Draft,
     work: Steps,
     audience: Callable[[], Audience] | None = None,
+    offset_us: int = 0,
 ) -> Result:
-    """Run a script on a draft. If it ends with an error, it changes and publishes nothing."""
+    """Run a script on a draft. If it ends with an error, it changes and publishes nothing.
+
+    Its TIME is `offset_us` after the start of the draft's millisecond.
+    """
     channels = ScriptChannels(script, audience, work) if audience else None
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
-    caller = _Caller(script, draft, seed, channels)
+    caller = _Caller(script, draft, seed, offset_us, channels)
     # Restored below: a script has a time limit instead of the limit on sorted members.
     ranked = draft.ranked
     try:
@@ -124,7 +128,12 @@ class _Caller:
     """Runs a script's `redis.call`s on the draft, and tracks whether its writes depend on reads."""
 
     def __init__(
-        self, script: Script, draft: Draft, seed: int, channels: ScriptChannels | None
+        self,
+        script: Script,
+        draft: Draft,
+        seed: int,
+        offset_us: int,
+        channels: ScriptChannels | None,
     ) -> None:
         self.pace = Steps()  # never read: scripts have a time limit instead
         self.has_decided = self.has_announced = False
@@ -132,6 +141,7 @@ class _Caller:
         self._script = script
         self._draft = draft
         self._seed = seed
+        self._offset_us = offset_us
         self._channels = channels
         self._only_commutes = True
         self._may_read = False
@@ -146,6 +156,9 @@ class _Caller:
 
     def now_ms(self) -> int:
         return self._draft.moment.now_ms
+
+    def now_us(self) -> int:
+        return 1000 * self.now_ms() + self._offset_us
 
     def seed(self) -> int:
         self._seed += 1

@@ -155,6 +155,10 @@ class RedisClient:
         """The cluster's time."""
         return self.api.cluster_ms()
 
+    def now_us(self) -> int:
+        """The same in microseconds."""
+        return 1000 * self.now_ms()
+
     def seed(self) -> int:
         """A seed for commands that choose at random."""
         return self.api.random_bits(63)

@@ -86,6 +86,17 @@ class TestMembers:
             assert len({*popped}) == 12
             assert popped[-1] - popped[0] > 100
 
+    def test_each_script_sees_a_later_time(self, send):
+        @story
+        async def _(world, nodes):
+            logs = script(
+                "local t = redis.call('time') redis.call('zadd', KEYS[1], t[1], t[1] .. t[2])"
+                " return {redis.call('zcard', KEYS[1]), t[1] * 1e6 + t[2]}"
+            )
+            counts, instants = zip(*await send(world, nodes[1], [logs] * 100), strict=True)
+            assert [*counts] == [*range(1, 101)]
+            assert [*instants] == sorted(instants)
+
     def test_a_failed_script_is_undone_alone(self, send):
         @story
         async def _(world, nodes):

@@ -26,6 +26,7 @@ class ScriptRunner:
         self._audience = audience
         self._sandbox = Sandbox()
         self._turn_steps = 0
+        self._last_ms = self._offset_us = 0
 
     def compile(self, source: bytes) -> None:
         """Raise a `Failure` unless this is a script that can be run."""
@@ -38,8 +39,11 @@ class ScriptRunner:
     def run(self, script: Script, draft: Draft, work: Steps) -> Result:
         """Apply a script. `work` counts the steps of all scripts of its update."""
         self._require_time(work)
-        before = work.steps
-        result = run_script(self._sandbox, script, draft, work, self._audience)
+        before, now_ms = work.steps, draft.moment.now_ms
+        # Scripts of one millisecond get different times, since rate limiters name entries by them.
+        self._offset_us = min(self._offset_us + 1, 999) if now_ms == self._last_ms else 0
+        self._last_ms = now_ms
+        result = run_script(self._sandbox, script, draft, work, self._audience, self._offset_us)
         self._count(work.steps - before)
         return result
 
