@@ -20,8 +20,12 @@ import click
 
 from dynamo.core.ids import PROCESSES_MAX
 from dynamo.errors import DynamoError
-from dynamo.local_clusters import running_clusters
-from dynamo.terminal.options import NODES_VARIABLE, URL_DEFAULT, blames_variable, for_same_nodes
+from dynamo.terminal.options import (
+    NODES_VARIABLE,
+    blames_variable,
+    connection_advice,
+    for_same_nodes,
+)
 from dynamo.terminal.text import guard_terminal
 from dynamo.version import VERSION
 
@@ -120,10 +124,8 @@ class Commands(click.Group):
             said = [str(error), *getattr(error, "__notes__", ())]
             if blames_variable(ctx, said[0]):
                 said.append(f"The address is from {NODES_VARIABLE}; change that, or give --node.")
-            elif said[0].startswith(f"cannot connect to {URL_DEFAULT}:"):
-                said.append("If that node is down, ask another with --node URL.")
-                if len(local := running_clusters()) > 1:
-                    said.append(f"Or change into one of {', '.join(map(str, local))}, which run.")
+            else:
+                said += connection_advice(said[0])
             raise click.ClickException(for_same_nodes("\n".join(said))) from error
 
     def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  as click has it

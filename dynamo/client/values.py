@@ -47,7 +47,9 @@ class Context:
         try:
             return cls(base64.b64decode(text, validate=True))
         except (binascii.Error, ValueError) as error:
-            raise BadRequest(f"not a context (base64): {text[:80]!r}") from error
+            raise BadRequest(
+                f"not a context (base64): {text[:80]!r}; copy the one that a read of the key gives"
+            ) from error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -28,6 +28,8 @@ URL_DEFAULT = "http://127.0.0.1:8098"
 
 STANDARD_OUTPUT = Path("-")
 
+_START_A_CLUSTER = "`dynamo demo` or `dynamo up` starts a local cluster."
+
 # Keys of `Context.meta`.
 _ARGUMENTS = "dynamo.arguments"
 _CREDENTIALS, _LOCAL_URL, _TYPED = "dynamo.credentials", "dynamo.local_url", "dynamo.typed"
@@ -101,6 +103,23 @@ def _local_nodes(names: set[str]) -> dict[str, str]:
     """The URLs of the local cluster's nodes, if it has any of these names."""
     is_local = names and any(names & node_urls(one).keys() for one in running_clusters())
     return node_urls(directory) if is_local and (directory := running_cluster()) else {}
+
+
+def connection_advice(error: str) -> list[str]:
+    """What to do if `error` says that the default node, or a name such as `n3`, is unreachable."""
+    if error.startswith(f"cannot connect to {URL_DEFAULT}:"):
+        advice = ["If that node is down, ask another with --node URL."]
+        if len(clusters := running_clusters()) > 1:
+            advice.append(f"Or change into one of {', '.join(map(str, clusters))}, which run.")
+        return advice if clusters else [*advice, _START_A_CLUSTER]
+    if named := re.match(r"cannot connect to http://(n\d+):? ", error):
+        if names := dict.fromkeys(name for one in running_clusters() for name in node_urls(one)):
+            return [f"{named[1]} is not a local node. Those are {', '.join(names)}."]
+        return [
+            f"No local cluster runs in this directory, so {named[1]} was taken for a host.",
+            f"Change to where you started it. {_START_A_CLUSTER}",
+        ]
+    return []
 
 
 def _default_urls() -> list[str]:

@@ -14,7 +14,7 @@ from dynamo.errors import ConfigError
 from dynamo.local.cluster_directory import ClusterDirectory
 from dynamo.local_clusters import MARKER
 from dynamo.settings import Settings, write
-from dynamo.terminal.options import node_list
+from dynamo.terminal.options import URL_DEFAULT, connection_advice, node_list
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.reporting import knows, run, words
 from tests.unit.commands.test_hints import hold, kept
@@ -54,6 +54,15 @@ def test_a_cluster_that_has_stopped_names_nothing(start, marker):
     if marker is not None:
         Path("old", MARKER).write_text(marker)
     assert node_list(["n1"]) == ["http://n1"]
+
+
+def test_an_unreachable_name_is_explained_by_the_local_cluster_or_its_absence(start):
+    unknown = "cannot connect to http://n7: Name or service not known"
+    assert "dynamo demo" in connection_advice(unknown)[-1]
+    assert "dynamo demo" in connection_advice(f"cannot connect to {URL_DEFAULT}: refused")[-1]
+    start("data", 7001, 7002)
+    assert "n1, n2" in connection_advice(unknown)[-1]
+    assert connection_advice("cannot connect to http://n7:80: refused") == []
 
 
 def test_a_name_is_refused_while_several_clusters_run(start):

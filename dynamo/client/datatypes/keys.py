@@ -185,7 +185,8 @@ class DataTypeKey(Generic[_V]):
     def _wrong_type_error(self, reason: str) -> BadRequest:
         kind = self._kinds[0]
         return BadRequest(
-            f"{reason}; name a bucket type with the datatype {kind}, such as that of"
+            f"{reason}; name a bucket type with the datatype {kind} (`--type` of a command,"
+            " `bucket_type` in Python), such as that of"
             f' `dynamo bucket-type create {kind}s \'{{"datatype":"{kind}"}}\'`'
         )
 
