@@ -85,7 +85,7 @@ _BY_TASK = {
     "Users and certificates": "user grant revoke cert",
     "Back up and move data": "dump restore import export backup detach compact",
 }
-"""The headings of the help, with their commands."""
+"""The section headings of `dynamo --help`, each with the names of its commands."""
 
 
 class Commands(click.Group):
@@ -104,9 +104,9 @@ class Commands(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, self.list_commands(ctx)))
-        limit = formatter.width - width - 6  # the indent and the gap, as click counts them
+        limit = formatter.width - width - 6  # 6 columns are click's indent and gap
         formatter.write_paragraph()
-        formatter.write_heading("Commands")  # scripts look for it
+        formatter.write_heading("Commands")  # scripts that parse the help look for this heading
         for heading, names in _BY_TASK.items():
             with formatter.section(heading):
                 formatter.write_dl(
@@ -145,7 +145,10 @@ class Commands(click.Group):
 
 @contextmanager
 def _importing() -> Iterator[None]:
-    """Keep the garbage collector away from modules, which last as long as the process."""
+    """Pause garbage collection during imports, and exempt the imported modules from it.
+
+    They last as long as the process, so scanning them would be wasted time.
+    """
     modules = len(sys.modules)
     gc.disable()
     try:

@@ -73,7 +73,7 @@ _HostNames = Annotated[
     tuple[Annotated[str, msgspec.Meta(pattern=r"\A[^\s/@:]{1,253}\Z")], ...],
     msgspec.Meta(description="a list of host names, no ports"),
 ]
-# Exactly as browsers send it, since another spelling would match no request.
+# An origin must be spelled exactly as browsers send it, or it would match no request.
 _ORIGIN = (
     r"\A(?!http:.*:80\Z|https:.*:443\Z)"
     r"[a-z][a-z0-9+.-]*://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[1-9][0-9]{0,4})?\Z"

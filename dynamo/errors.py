@@ -182,10 +182,10 @@ class QuorumTooLarge(BadRequest):
 
 
 class NotPresent(BadRequest):
-    """A member or field that is to be removed without a context is missing.
+    """A removal without a context names a member or field that does not exist.
 
     Attributes:
-        is_from_stand_ins: no primary has answered, so it may exist anyway.
+        is_from_stand_ins: no primary has answered, so the member or field may exist anyway.
     """
 
     is_from_stand_ins = False

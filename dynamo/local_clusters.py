@@ -1,4 +1,4 @@
-"""Finds the local clusters that run from a directory; `local/cluster_directory.py` makes them."""
+"""Finds the running local clusters in a directory; `local/cluster_directory.py` creates them."""
 
 import fcntl
 import json
@@ -24,12 +24,13 @@ def running_clusters(under: Path = Path()) -> list[Path]:
     """The directories of this user's running clusters: `under`, and those directly below it."""
     with suppress(OSError):
         found = [one for one in (under, *sorted(under.iterdir())) if _runs(one / MARKER)]
-        return [*{one.resolve(): one for one in found}.values()]  # a link names no second one
+        # A symbolic link to a cluster's directory does not count as a second cluster.
+        return [*{one.resolve(): one for one in found}.values()]
     return []
 
 
 def running_cluster(under: Path = Path()) -> Path | None:
-    """The only one of `running_clusters`, or None.
+    """The directory of the one running cluster (`running_clusters`); None if there is none.
 
     Raises:
         ConfigError: there are several.
@@ -48,7 +49,8 @@ def _runs(marker: Path) -> bool:
     with suppress(*_UNREADABLE):
         if marker.is_file() and marker.stat().st_uid == os.geteuid():
             with marker.open("rb") as file:
-                # The process first, since trying the lock could refuse a cluster that starts.
+                # Check the process first: probing the lock could make a cluster that is just
+                # starting fail to get it.
                 os.kill(json.loads(file.read(256))["process"], 0)
                 try:
                     fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)

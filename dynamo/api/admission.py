@@ -49,7 +49,7 @@ class Admission:
         in_flight: requests that have begun and not ended.
         in_flight_max: the fixed limit.
         limit: the limit now, at most `in_flight_max`.
-        on_request: if set, it is called when a request ends an idle time.
+        on_request: if set, called when the first request after an idle period is admitted.
     """
 
     def __init__(self, *, in_flight_max: int, queue_s_max: float) -> None:
@@ -86,7 +86,7 @@ class Admission:
 
     @property
     def is_idle(self) -> bool:
-        """Whether all load has passed, so that the limit can stay until the next request."""
+        """Whether there is no load, so that `limit` needs no update until the next request."""
         return not self.in_flight and self._late_s <= LATE_S and self._done_per_s * BEAT_S < 1
 
     def begin(self, requests: int = 1) -> None:

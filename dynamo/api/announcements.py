@@ -48,9 +48,10 @@ class AnnouncementOrder:
         return self._has_turn(at) and self._first_failed_write >= self._ends[at]
 
     def may_follow(self, first: int, count: int, at: int) -> bool:
-        """Whether `at` may push or publish in one update with `count` requests from `first` on.
+        """Whether request `at` may push or publish in one update with the requests before it.
 
-        It may if no other request lies between them, since they then succeed or fail together.
+        Those are the `count` requests from index `first` on. It may if it follows them directly,
+        since they then all succeed or fail together.
         """
         return at == first + count and self._ends[at] == at + 1 and self.may_announce(first)
 

@@ -177,7 +177,7 @@ class Api:
             self._on_idle_tick()
 
     def _on_idle_tick(self) -> None:
-        """Keep only the statistics up to date, until the next request."""
+        """The slow tick of an idle node: only sample the statistics, until the next request."""
         loop, self.admission.on_request = asyncio.get_running_loop(), self.start
         self._tick_timer = loop.call_later(until_tick_s(_IDLE_TICK_S), self._on_idle_tick)
         self._node.statistics.last_minute.take_sample(loop.time())

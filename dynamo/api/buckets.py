@@ -11,8 +11,8 @@ from dynamo.node.node import Node
 class Buckets:
     """Requests about buckets. A bucket with an empty name stands for its type.
 
-    Lists and counts add each partition to `unsure` of which no primary has answered. Its keys may
-    be missing.
+    The methods that list or count keys take a set `unsure`. They add each partition to it for which
+    no primary has answered, since keys of that partition may be missing from the result.
 
     Attributes:
         types: lists, creates and activates bucket types.

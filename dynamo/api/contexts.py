@@ -1,12 +1,13 @@
-"""Binds the contexts that clients get to their keys.
+"""Binds each causal context that a client gets to the key that it was read from.
 
-An actor counts its writes over all keys together (`Siblings.write`). So the context of one key
-covers earlier writes of other keys, which its reader has never seen. A bound context carries a hash
-of its key, and replaces nothing elsewhere. It is not refused there, because programs copy an object
-with all its headers.
+An actor has one counter for its writes of all keys (`Siblings.write`). So the context of one key
+also covers earlier writes of other keys, which its reader has never seen. A *bound* context carries
+a hash of its key, and replaces nothing in a write of another key. Such a write is not refused,
+because applications copy an object with all its headers.
 
-The hash is of the names alone. So a context stays valid through flushes and restores, and in other
-regions: dots are never used twice, and it covers no later write of its key.
+The hash covers only the names of bucket type, bucket and key. So a context stays valid through
+flushes and restores, and in other regions: dots are never used twice, so it covers no later write
+of its key.
 """
 
 from typing import Final
@@ -21,20 +22,20 @@ from dynamo.core.siblings import Context
 from dynamo.node.node import Node
 
 FOREIGN_CONTEXT: Final = "foreign-context: it is of another key, so it replaces and removes nothing"
-"""The warning of such a write. Clients match on its first word."""
+"""The warning for a write with another key's context. Clients match on its first word."""
 
 _LEVEL: Final = Feature.BOUND_CONTEXTS.level
 _pack = msgspec.msgpack.encode
 
 
 class Contexts:
-    """Decides which contexts are bound."""
+    """Binds contexts to their keys, where the feature level of all nodes involved allows it."""
 
     def __init__(self, node: Node) -> None:
         self._view = node.view
 
     def binding(self, key: Key) -> bytes:
-        """The hash for a key's contexts; b"" while a node that serves the key might refuse it."""
+        """The key hash to bind contexts with; b"" while some node may not accept bound contexts."""
         regions = self._view.regions
         config = regions.region_config
         if self._view.level < _LEVEL or (
@@ -46,7 +47,7 @@ class Contexts:
         return mmh3.hash_bytes(_pack(key))[:KEY_HASH_BYTES]
 
     def bound(self, key: Key, encoded: bytes | None) -> bytes | None:
-        """The encoded context of a report, as a read of the key would give it."""
+        """Bind an encoded context from a report to its key, as a read of the key would."""
         return encoded and bind_context(encoded, self.binding(key))
 
 
@@ -58,7 +59,7 @@ def is_foreign(context: Context | None, key: Key) -> bool:
 
 
 def covered_in(key: Key, context: Context) -> Context:
-    """The dots of this key that a client's context covers."""
+    """The dots of `key` that a client's context covers; none if it is another key's context."""
     if not isinstance(context, BoundContext):
         return context
     return {} if is_foreign(context, key) else context.unbound

@@ -69,7 +69,7 @@ class Databases:
                 )
 
     async def rename(self, old: Key, new: Key, timeout_s: float, memory: AnswerMemory) -> None:
-        """See `Rename`."""
+        """Move the content and expiry of `old` to `new`. Raises `NotPresent` for a missing key."""
         await Rename(self._node, self._operations, timeout_s, memory).run(old, new)
 
     async def scan(

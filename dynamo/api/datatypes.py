@@ -88,7 +88,7 @@ class Datatypes:
         self._binding = Contexts(node).binding
 
     def encoded_context(self, key: Key, found: DatatypeView) -> bytes:
-        """The context that a client gets with what was found under a key."""
+        """The encoded context of `found`, bound to `key`, as it is sent to the client."""
         return bind_context(encode_context(found.context), self._binding(key))
 
     async def read(
@@ -158,7 +158,7 @@ class Datatypes:
     def pipeline(
         self, first: AnyUpdateRequest, later: Iterable[AnyUpdateRequest]
     ) -> AnyUpdateRequest:
-        """Join consecutive updates of a key, as far as they fit (`UpdateGroups.pipeline`)."""
+        """Group `first` with the `later` updates of its key that fit (`UpdateGroups.pipeline`)."""
         return self._node.coordinator.groups.pipeline(first, later)
 
     async def change(
@@ -199,7 +199,9 @@ class Datatypes:
             trace=trace,
             session=session,
         )
-        request.primaries = 1  # stays if a primary coordinates; a read by this node sets it anew
+        # Assume that a primary answers. If this node does the read itself, the read overwrites this
+        # with the number of primaries that did.
+        request.primaries = 1
         applied, by_stand_ins = await request, not request.primaries
         _raise_refusal(applied, by_stand_ins)
         if not return_content:

@@ -1,7 +1,8 @@
 """Runs a multi-key request: in order for each key, and concurrently for different keys.
 
 For example, the keys [a, b, a] form two lanes: indexes 0 and 2 for a, and index 1 for b. Requests 0
-and 1 start together, and request 2 starts when request 0 has ended, unless both run as a group.
+and 1 start together, and request 2 starts when request 0 has ended, unless both are grouped into
+one update.
 
 Nothing is atomic: each key succeeds or fails by itself. Running key requests share batches, and
 each counts as one request for admission control.
@@ -26,18 +27,20 @@ Work: TypeAlias = KeyRequest[_T] | Coroutine[Any, Any, _T]
 """Awaitable work: a single key request, or a coroutine for work that needs a task."""
 
 Join: TypeAlias = Callable[[AnyUpdateRequest, Iterator[int], float], AnyUpdateRequest]
-"""Makes a group of an update and the next of its key, as `UpdateGroups.pipeline` does.
+"""Groups an update with the following updates of its key, as `UpdateGroups.pipeline` does.
 
-It gets the update, the indexes that are left for the key, from its own on, and the seconds left.
+Its arguments are the update, the key's remaining indexes from the update's own on, and the seconds
+left.
 """
 
 AT_ONCE_MAX: Final = 64
 """The default for how many keys of one request may be in flight."""
 
 _RESERVED_FRACTION: Final = 1 / 8
-"""No write begins in this last part of a timeout, which is left for those under way.
+"""The last fraction of a timeout, in which no new write begins, so that running ones can finish.
 
-Otherwise a long pipeline would always begin one with no time to spare for a slower commit.
+Otherwise a long pipeline would always begin a write just before the deadline, with no time to spare
+for a slow commit.
 """
 
 _SLOW_READS_AT_ONCE_MAX: Final = 8  # concurrent slow-path reads of one request
@@ -73,7 +76,7 @@ class Keys:
             order: required if work may raise `OutOfTurn`; such work is retried in its turn.
             at_once: how many keys may be in flight.
             admitted: requests in flight that the front end has counted for this one.
-            join: lets the updates of a key share a write.
+            join: groups consecutive updates of a key into one write.
 
         Raises:
             Overloaded: nothing was begun.
@@ -185,7 +188,10 @@ class _MultiKeyRun(Generic[_T]):
             self._wakeup.set_result(None)
 
     def _finish_group(self, lane: list[int], group: AnyUpdateRequest) -> int:
-        """Take the results of a group. If it had no effect, all further requests run singly."""
+        """Record the results of a group of updates, and return their number.
+
+        If the group had no effect, its updates are queued again, and no further groups are formed.
+        """
         if not group.members[0].is_over:
             self._join = None
             self._ready_lanes.appendleft(lane)

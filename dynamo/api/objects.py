@@ -74,7 +74,7 @@ _STORED: Final = PutResult()
 
 
 class TouchResult(NamedTuple):
-    """The result of a touch, as `DeleteResult` and `PutResult`. True if there was a value."""
+    """The result of a touch; see `DeleteResult` and `PutResult`. Truthy if there was a value."""
 
     was_there: bool
     is_from_stand_ins: bool
@@ -236,7 +236,7 @@ class Objects:
         It is a step of its own, so that a front end need not take in a value that will be refused.
 
         Raises:
-            ConditionFailed: it does not hold.
+            ConditionFailed: the condition does not hold.
             QuorumError: only stand-ins say that the key is absent, and the bucket keeps no
                 siblings. So the write could hide a value that the condition was to protect.
         """
@@ -319,8 +319,8 @@ class Objects:
         """Let an object expire after the TTL of the request or bucket.
 
         Raises:
-            BadRequest: neither has a TTL.
-            LevelTooLow: the cluster is at level 1.
+            BadRequest: neither the request nor the bucket has a TTL.
+            LevelTooLow: the cluster is at feature level 1.
         """
         properties = self._properties(key.bucket_type, key.bucket)
         terms = properties.read_quorum(asked), properties.write_quorum(asked), properties.conflicts
@@ -348,7 +348,9 @@ class Objects:
         """Delete the versions that `context` covers; without a context, those that a read finds."""
         properties = self._properties(key.bucket_type, key.bucket)
         terms = *properties.delete_quorums(asked), properties.conflicts
-        if is_foreign(context, key):  # a tombstone would win in a bucket without siblings
+        # Store no tombstone for another key's context: in a bucket without siblings it would win
+        # against the value.
+        if is_foreign(context, key):
             return DeleteResult(was_there=False, is_from_stand_ins=False)
         return await self._coordinator.delete(
             key,

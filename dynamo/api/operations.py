@@ -85,7 +85,8 @@ class Operations:
 
         def later(indexes: Iterator[int], left_s: float) -> Iterator[AnyUpdateRequest]:
             first = next(indexes)
-            with suppress(OutOfTurn, DynamoError):  # `work` raises it again in its turn
+            # On an error the group ends here. `work` raises it again when that request runs.
+            with suppress(OutOfTurn, DynamoError):
                 for count, at in enumerate(indexes, 1):
                     key, operations = steps[at]
                     if reads[at]:

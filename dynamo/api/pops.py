@@ -1,4 +1,4 @@
-"""Pops from the first of several keys that has an element, and waits until one has.
+"""Blocking pops: pops from the first non-empty one of several keys, or waits for an element.
 
 Each attempt is an ordinary update of one key. A waiting pop does not count for admission control;
 `node/extensions/waiting/` wakes it.

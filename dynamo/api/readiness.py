@@ -82,7 +82,7 @@ class Readiness:
         return {node: at for node, at in ready.items() if node not in self._view.lagging}
 
     def databases_to_leave(self) -> set[Bucket]:
-        """The databases whose clients are better served by another node."""
+        """The databases whose clients should move, because this node lags or lacks a quorum."""
         if self._view.me in self._view.lagging and self.redis_nodes():
             return set(DATABASES)
         return self.databases_without_quorum()

@@ -1,13 +1,14 @@
 """RENAME: read the old key, write its content and expiry to the new key, and delete the old key.
 
-In an ordered database it has one place in the order of each key:
+In an ordered database it takes effect at one point in the write order of each of the two keys:
 
 1. It deletes only the version that it has copied, as an EXEC after WATCH would.
 2. Other updates of the old key wait meanwhile (`node/extensions/ordering/holds.py`). A plain SET
-   does not. It comes after the RENAME, which then has nothing left to delete.
-3. If the old key has changed anyway, the RENAME starts again. It replaces its first copy only if
-   nobody has changed that, or a job could be popped from both copies.
-4. It writes only in the generation that it has read. So it comes before a flush that overtakes it.
+   does not wait. It is ordered after the RENAME, which then has nothing left to delete.
+3. If the old key has changed anyway, the RENAME starts again. It overwrites its first copy only if
+   nobody has changed the new key. Otherwise a list element could be popped from both copies.
+4. It writes only in the bucket generation that it has read. So if the bucket is flushed meanwhile,
+   the RENAME is ordered before the flush.
 """
 
 import asyncio
@@ -35,7 +36,7 @@ from dynamo.node.node import Node
 
 
 class Rename:
-    """One RENAME."""
+    """Runs one RENAME command, with one deadline for all its steps."""
 
     def __init__(
         self, node: Node, operations: Operations, timeout_s: float, memory: AnswerMemory
@@ -45,7 +46,8 @@ class Rename:
         self._memory = memory
         self._clock_s = asyncio.get_running_loop().time
         self._deadline_s = self._clock_s() + timeout_s
-        self._copy_version: int | None = None  # None until the new key is written
+        # The new key's version after the copy; None until the new key is written.
+        self._copy_version: int | None = None
 
     async def run(self, old: Key, new: Key) -> None:
         """Rename a key. Raises `NotPresent` if it is missing."""
@@ -71,7 +73,8 @@ class Rename:
         while True:
             version, seen = await self._apply(old, Hold(None, holder), Look(EVERY_MEMBER))
             if self._copy_version is None and not generations.is_current(encoded):
-                encoded = generations.encode(old)  # it may have read either generation
+                # The bucket was flushed, and the read may be from before or after that: read again.
+                encoded = generations.encode(old)
                 continue
             found, release = _found_in(seen), Hold(version.number, holder)
             try:

@@ -91,7 +91,8 @@ class BucketClient(WholeBucket, Generic[T]):
 
         Raises:
             Refused: with status 412, `if_none_match` was given and the key has a value.
-            QuorumError: also with `if_none_match`, as for `update`.
+            QuorumError: also if `if_none_match` was given, only stand-ins say that there is no
+                value, and the bucket keeps no siblings.
         """
         written = with_indexes(encode_with(value, self._codec, content_type), indexes)
         expect_status(
@@ -120,7 +121,7 @@ class BucketClient(WholeBucket, Generic[T]):
         """Delete everything that `context` covers; without a context, all that the server finds.
 
         Returns:
-            False if there was no value, or the context is of another key.
+            False if there was no value, or the context was read from another key.
 
         Raises:
             QuorumError: too few replicas answered; or no primary did, and the stand-ins have no
@@ -274,7 +275,8 @@ class BucketClient(WholeBucket, Generic[T]):
 
         In one client, one caller at a time loads a key. The others wait up to `timeout_s` for its
         result or its error. Other processes load for themselves, so siblings are no conflict here:
-        the newest is returned. Where `update` would be refused, the loaded value is not stored.
+        the newest is returned. The loaded value is not stored if only stand-ins answered and the
+        bucket keeps no siblings, since it could hide a value that the primaries have.
         """
         check_options(options, UpdateOptions)
 
@@ -320,7 +322,7 @@ class BucketClient(WholeBucket, Generic[T]):
         return HllKey(self._requests, key)
 
     async def _could_hide_value(self, seen: Found[T], options: UpdateOptions) -> bool:
-        """Whether a write could hide a value that this read has taken for absent."""
+        """Whether a write could hide an existing value, which only stand-ins reported absent."""
         is_unsure = not (seen.exists or seen.reached_primary)
         return is_unsure and not await self._keeps_siblings(options.get("timeout_s"))
 

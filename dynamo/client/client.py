@@ -180,7 +180,7 @@ class Client:
         return await self._get_report("/admin/members")
 
     async def gossip(self) -> JsonObject:
-        """A node's opinion of each member, and the last changes that it has learned."""
+        """Whether a node sees each member as up, and the last changes that it learned by gossip."""
         return await self._get_report("/admin/gossip")
 
     async def hints(self) -> JsonObject:

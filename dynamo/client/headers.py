@@ -22,9 +22,9 @@ REQUEST_ID = "x-request-id"
 SESSION = "x-dynamo-session"
 TTL = "x-dynamo-ttl"
 PRIMARIES = "x-dynamo-primaries"
-WARNING = "x-dynamo-warning"
-FOREIGN_CONTEXT = "foreign-context:"  # begins a warning
 """The number of primaries that answered a read; sent only if it is 0."""
+WARNING = "x-dynamo-warning"
+FOREIGN_CONTEXT = "foreign-context:"  # begins the warning about another key's context
 
 _META = "x-riak-meta-"
 _INDEX = "x-riak-index-"

@@ -13,7 +13,7 @@ class UsageWarning(UserWarning):
 
 
 class StandInWarning(UserWarning):
-    """Only stand-ins answered, and the result has no `reached_primary` that could say so."""
+    """Warns that only stand-ins answered a call whose result has no `reached_primary` field."""
 
 
 def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
@@ -33,7 +33,7 @@ def warn_of_misspelt(names: Iterable[str]) -> None:
 
 
 def why_no_siblings(properties: Mapping[str, object]) -> str | None:
-    """The property by which a bucket keeps only one of concurrent values; None if it keeps all."""
+    """The property that makes a bucket drop concurrent values, as "name=value"; None if none."""
     for name in ("last_write_wins", "write_once"):
         if properties.get(name):
             return f"{name}=true"
@@ -60,7 +60,7 @@ def warn_of_dropped_expiry(bucket: str) -> None:
 
 
 def warn_of_stand_ins(consequence: str) -> None:
-    """Warn of what follows from an answer without any primary."""
+    """Warn that no primary answered. `consequence` says what that means for the result."""
     warn(
         f"{consequence}: no primary was reached, and stand-ins hold only recent writes",
         StandInWarning,
@@ -68,7 +68,7 @@ def warn_of_stand_ins(consequence: str) -> None:
 
 
 def warn(text: str, category: type[Warning] = UsageWarning) -> None:
-    """Issue a warning for the line of the application that called the client."""
+    """Issue a warning, attributed to the line of the application that called the client."""
     frame, level = inspect.currentframe(), 1
     while frame is not None and frame.f_globals.get("__name__", "").startswith("dynamo.client."):
         frame, level = frame.f_back, level + 1

@@ -131,7 +131,7 @@ class WholeBucket:
         return await self._get_report("local", key)
 
     async def clocks(self, key: Name, **options: Unpack[ReadOptions]) -> JsonObject:
-        """Read `key`, and report its siblings' dots and its vector clock by the names of nodes."""
+        """Read `key`, and report its siblings' dots and its vector clock, with node names."""
         full_key = self._requests.key(key)
         request = ClientRequest(method="GET", path=admin_path("clocks", full_key))
         answer = await self._requests.ask(full_key, request, options, ReadOptions)
@@ -146,7 +146,7 @@ class WholeBucket:
         )
 
     async def _keeps_siblings(self, timeout_s: float | None) -> bool:
-        """Whether a write surely hides no value that its context does not cover."""
+        """Whether the bucket keeps siblings; False if the user may not read its properties."""
         try:
             return why_no_siblings(await self.properties(timeout_s=timeout_s)) is None
         except Denied:

@@ -63,12 +63,13 @@ class KeyTarget:
 
     @asynccontextmanager
     async def opened(self, trace: Console | None = None) -> AsyncIterator[BucketClient]:
-        """The bucket on a new client. The error of a missed quorum names the key's primaries."""
+        """Yield the bucket on a new client. A `QuorumError` gets notes on the key's primaries."""
         async with self.client() as client:
             try:
                 yield self.bucket_of(client, trace)
             except QuorumError as error:
-                with suppress(DynamoError, TimeoutError):  # the user may lack the permission
+                # The notes are optional: the user may lack the permission to locate a key.
+                with suppress(DynamoError, TimeoutError):
                     async with asyncio.timeout(_LOCATE_S_MAX):
                         report = await self.bucket_of(client).locate(self.key)
                     for note in self._why_refused(parse_report(report, Located).primaries):

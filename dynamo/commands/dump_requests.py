@@ -100,9 +100,9 @@ class DumpClient(Client):
             raise BadAnswer(str(error)) from error
 
     async def restore(self, given: PageGiven) -> list[Outcome]:
-        """Restore a page, and return the outcomes of its first keys.
+        """Restore a page, and return an outcome for each key. The node may stop before the end.
 
-        Nodes before release 0.5.0 find no conflicts, and only count the other outcomes.
+        Nodes before release 0.5.0 detect no conflicts, and return only a count of each outcome.
         """
         shape: Any = list[Outcome] | dict[Outcome, int]
         done = await self.post("/admin/restore/pages", given, shape)
@@ -110,7 +110,7 @@ class DumpClient(Client):
 
 
 class KeysInConflict(click.ClickException):
-    """Ends a restore or import that has left keys out, with the command that stores them."""
+    """Ends a restore or import that skipped conflicting keys, and shows how to overwrite them."""
 
     exit_code = 3
 

@@ -1,7 +1,8 @@
-"""`dynamo gossip`: who believes whom up, and when each node learned the last changes.
+"""`dynamo gossip`: which nodes each node sees as up, and when it learned the last changes.
 
-In a split no node can ask all others. So this asks every node whose URL it can trust: those that
-were given, and those of their local cluster. It dials no advertised address (`one_node.py`).
+In a network split no node can ask all others. So the command itself asks every node whose URL it
+can trust: the nodes given by the user, and the other nodes of their local cluster. It never
+connects to an address that a node advertises (`one_node.py`).
 """
 
 import asyncio
@@ -29,7 +30,7 @@ from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import asks_nodes, credentials
 
 _COLUMNS_MAX: Final = 9
-"""A larger cluster gets summaries instead of a column for each node."""
+"""The most nodes that get a table column each. A larger cluster gets summaries."""
 
 _Reports = Mapping[NodeId, Gossip]
 
@@ -67,7 +68,7 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
 
 
 async def _ask(urls: Sequence[str]) -> _Reports:
-    """The reports of these nodes, and of all that they reach."""
+    """The gossip reports of the nodes at `urls`, and of all nodes that they can reach."""
     answers = await asyncio.gather(*map(_own_report, urls))
     asked = {url: one for url, one in zip(urls, answers, strict=True) if isinstance(one, Gossip)}
     if not asked:
@@ -85,7 +86,7 @@ async def _ask(urls: Sequence[str]) -> _Reports:
 
 
 async def _own_report(url: str) -> Gossip | DynamoError:
-    """A node's report. That of a release before 0.5.0 has only opinions, and no digest."""
+    """One node's gossip report. Before release 0.5.0 it has only opinions, and no digest."""
     async with Client([url], timeout_s=ANSWER_S_MAX, **credentials()) as client:
         try:
             with suppress(Refused):
@@ -120,7 +121,7 @@ def _opinion_text(belief: Belief, now_ms: int) -> str:
 
 
 def _sides(reports: _Reports) -> str:
-    """The matrix in words: a line for each group of nodes with the same opinions."""
+    """Who sees whom as up, as text: a line for each group of nodes with the same opinions."""
     sides: dict[str, list[NodeId]] = {}
     for node, report in reports.items():
         lost = _in_order(one.node for one in report.members if one.opinion != "up")
@@ -133,14 +134,15 @@ def _sides(reports: _Reports) -> str:
 
 
 def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
-    learned: dict[str, dict[NodeId, LearnedChange]] = {}  # both in the order of time
+    # By change id, then by node. Both dicts are in the order in which changes were learned.
+    learned: dict[str, dict[NodeId, LearnedChange]] = {}
     entries = [(node, change) for node, report in reports.items() for change in report.changes]
     for node, change in sorted(entries, key=lambda entry: entry[1].learned_at_ms):
         learned.setdefault(change.id, {}).setdefault(node, change)
     table = table_of("change", "age", *(columns or ("first", "last", "known to")))
     for by_node in [*learned.values()][-last:]:
         (origin, first), *later = by_node.items()
-        # A node that knows the same as one that lists the change has it too.
+        # A node has the change too if its digest equals that of a node which lists the change.
         digests = {reports[node].digest for node in by_node}
         cells = {node: "known" for node, one in reports.items() if one.digest in digests}
         cells[origin] = "first" + _source_text(first)
@@ -157,7 +159,10 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
 
 
 def _would_list(report: Gossip, change: LearnedChange) -> bool:
-    """Whether a node's records go back to a change. A restart drops them, but not the change."""
+    """Whether a node's list of changes goes back far enough that it would include `change`.
+
+    A restart empties the list, although the node still has the changes.
+    """
     oldest_ms = report.changes[0].learned_at_ms if report.changes else 0
     return bool(report.digest) and oldest_ms <= change.learned_at_ms
 

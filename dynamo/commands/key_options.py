@@ -150,7 +150,7 @@ def timeout(default_s: float) -> Callable[[Command], Command]:
 def target(command: Command) -> Command:
     """The arguments BUCKET and KEY and the options that locate them, as one `KeyTarget`.
 
-    It also takes in `strict`, `pr` and `pw`, if the command has them.
+    The options `strict`, `pr` and `pw` go into the `KeyTarget` too, if the command has them.
     """
 
     @asks_nodes

@@ -18,17 +18,19 @@ An actor has these eight bytes:
     2  a checksum of those four and of its cluster, node and region
     2  random; in a region, a checksum of the first six and the region's id
 
-By the last checksum a coordinator tells the dots of other regions from those of its own
-(`node/extensions/updates/update.py`). By the first, whoever knows the members can name an actor's
-node (`core/reports/dots.py`). Only reports do that: with M members, M in 65,536 actors match a
-member by chance (twice as many in a region), and get no name or, if they have none, a wrong one.
+The region checksum lets a coordinator distinguish the dots of other regions from those of its own
+(`node/extensions/updates/update.py`). The node checksum lets anyone who knows the members find an
+actor's node (`core/reports/dots.py`). Only reports do that: with M members, M in 65,536 actors
+match a member by chance (twice as many in a region), and are then shown without a node or, if they
+belong to no member, with a wrong one.
 
 The checksum is short because it takes the place of random bits. Two actors of one node are equal
 with a chance of 2^-48, or 2^-32 if they end in a region's checksum: once in a million nodes that
 take 100 actors each. Actors for a single key are far more numerous, and always have 48 random bits.
 
-A touch adds a counter to its node's actor (`core/touches.py`), so its actor has a name until that
-sum carries into the checksum. The actors of imports and restores belong to no node.
+A touch adds a counter to its node's actor (`core/touches.py`), so the node of a touch's actor can
+be found until that sum carries into the checksum. The actors of imports and restores belong to no
+node.
 """
 
 from collections.abc import Callable
@@ -67,7 +69,7 @@ class Minter:
 
         Args:
             draw: returns `ACTOR_BYTES` random bytes.
-            owner: "cluster/node".
+            owner: "cluster/node"; each actor gets a checksum of it, by which reports find its node.
         """
         self._owner = owner
         self._draw_actor = draw
@@ -108,7 +110,7 @@ class Minter:
         self._minted_count = 0
 
     def draw(self) -> Actor:
-        """Another actor of this node, as for a key that it has no copy of."""
+        """Draw a further actor of this node, for example to write a key that it has no copy of."""
         drawn = self._draw_actor()
         assert len(drawn) == ACTOR_BYTES, drawn
         return actor_of_node(drawn, self._owner, self._region)

@@ -7,11 +7,11 @@ clock can be read without the values (Dynamo §4.4, §4.7):
     clock      per actor, sorted: actor (8 bytes) | counter (u64) | live values (u32)
     context    version (1 byte) | per actor, sorted: actor (8 bytes) | counter (u64) | CRC-32
                version 1 names all actors, version 2 only those of live values (`Heads`)
-               version 3 (level 5) is followed by a hash of the key (8 bytes), and version 1 or 2
+               version 3 (feature level 5): a hash of the key (8 bytes), then version 1 or 2
     value      u32 length of the head | head (msgpack) | state of a data type | body
     head       content type, encoding, metadata, links, indexes, time, deleted; a value that expires
                or has a state (level 2) has its instant and the state's length before `deleted`
-               `deleted` is nil in a live value whose body is compressed (level 5, `compression.py`)
+               `deleted` is nil in a live value with a compressed body (`compression.py`, level 5)
 
 Numbers are big-endian. Values stand in the order of the clock, newest first for each actor. The
 empty state is b"", and so is its clock.
@@ -141,7 +141,7 @@ _decode_indexed = msgspec.msgpack.Decoder(_IndexedHead).decode
 _STAMPED_HEAD = re.compile(
     rb"\x99\xa0\xa0\x90\x90\x90"  # no content type, encoding or entries
     rb"\xcf\0\0.{6}(?:\xc0|\xcf\0\0(.{6}))"  # the write time, and the expiry if there is one
-    rb"(?:[\x01-\x7f]|\xcc[\x80-\xff])[\xc0\xc2]\xc4",  # a state's length; live; `STAMPED`
+    rb"(?:[\x01-\x7f]|\xcc[\x80-\xff])[\xc0\xc2]\xc4",  # the state's length, not deleted, `STAMPED`
     re.DOTALL,
 ).fullmatch
 _UNDERSCORE = ord("_")
@@ -369,10 +369,11 @@ def _match_stamped_value(encoded: bytes) -> re.Match[bytes] | None:
 def is_plain(encoded: bytes) -> bool:
     """Whether a state surely is one live value without expiry, index entries or chunks.
 
-    It decodes nothing, and so also says no to a few such values. Never raises.
+    It decodes nothing, and so returns False for a few plain states too. Never raises.
     """
     try:
-        at = _length_at(encoded)[0] + 12  # the first head, after the clock and three lengths
+        # The offset of the first value's header: after the clock and three length fields.
+        at = _length_at(encoded)[0] + 12
         size, head = _lengths_at(encoded, at - 8)
         if at + size - _U32_BYTES != len(encoded):
             return False
@@ -464,7 +465,7 @@ def _entries_in_head(head: bytes) -> list[tuple[bytes, bytes]]:
 
 
 class BoundContext(dict[Actor, int]):
-    """A client's context that holds only for the key with this hash (`api/contexts.py`)."""
+    """A client's context that is valid only for the key with `key_hash` (`api/contexts.py`)."""
 
     __slots__ = ("key_hash", "unbound")
 
@@ -481,7 +482,7 @@ def encode_context(context: Context) -> bytes:
 
 
 def bind_context(encoded: bytes, key_hash: bytes) -> bytes:
-    """Bind a result of `encode_context` to the key with this hash, unless that is empty."""
+    """Add a key's hash to a result of `encode_context`. An empty `key_hash` adds nothing."""
     if not key_hash:
         return encoded
     payload = _BOUND + key_hash + encoded[:-_CHECKSUM_BYTES]
@@ -489,7 +490,7 @@ def bind_context(encoded: bytes, key_hash: bytes) -> bytes:
 
 
 def encoded_context_of(state: Siblings, key_hash: bytes = b"") -> bytes:
-    """`encode_context` and `bind_context` of the context of a state."""
+    """The encoded context of a state, bound to its key if `key_hash` is given (`bind_context`)."""
     if len(state.entries) != 1:
         return bind_context(encode_context(state.context()), key_hash)
     [(actor, (counter, _))] = state.entries.items()
@@ -536,7 +537,7 @@ def decode_context(data: bytes) -> dict[Actor, int]:
 
 
 def encode_value(value: Value, *, compress: bool = False) -> bytes:
-    """A value as bytes. With `compress` (level 5), its body is compressed if that pays.
+    """Encode a value. `compress` (feature level 5) compresses its body if that saves enough.
 
     Raises:
         BadRequest: too many entries of metadata, links or indexes.
@@ -567,7 +568,7 @@ def encode_value(value: Value, *, compress: bool = False) -> bytes:
 
 
 def with_times(value: Encoded, modified_at_ms: int, expires_at_ms: int | None) -> bytes:
-    """A valid encoded value with other times. Its body stays as it is stored."""
+    """Replace the write time and expiry of a valid encoded value. The body's bytes are kept."""
     head_end = _U32_BYTES + _length_at(value)[0]
     *described, _, _, state_bytes, deleted = _decode_head(bytes(value[_U32_BYTES:head_end]))
     more = (expires_at_ms, state_bytes) if state_bytes or expires_at_ms is not None else ()
@@ -576,7 +577,7 @@ def with_times(value: Encoded, modified_at_ms: int, expires_at_ms: int | None) -
 
 
 def original_bytes(value: Encoded) -> int:
-    """The size of an encoded value without compression, which limits count. Never raises."""
+    """The uncompressed size of an encoded value, to which the size limits apply. Never raises."""
     try:
         if value[_U32_BYTES + _length_at(value)[0] - 1] == _NIL:
             return len(value) + int.from_bytes(value[-SAVED_BYTES:])
@@ -586,7 +587,7 @@ def original_bytes(value: Encoded) -> int:
 
 
 def siblings_bytes(state: Siblings) -> int:
-    """The sum of the `original_bytes` of all live values."""
+    """The total uncompressed size of a state's live values (`original_bytes`)."""
     return sum([original_bytes(value) for _, live in state.entries.values() for value in live])
 
 
@@ -613,7 +614,7 @@ def split_value(data: Encoded) -> tuple[bytes, memoryview]:
 
 
 def stored_content_bytes(value: Encoded) -> int:
-    """The stored size of an encoded value's head and body. Raises as `decode_value`."""
+    """The stored size of an encoded value's header and body. Raises what `decode_value` raises."""
     head_end = _U32_BYTES + int.from_bytes(value[:_U32_BYTES])
     state_bytes = _decode_head(bytes(value[_U32_BYTES:head_end]))[-2]
     return max(len(value) - _U32_BYTES - state_bytes, 0)

@@ -2,8 +2,8 @@
 
     compressed body   a frame that states its content size | zeros | u32 bytes saved
 
-The zeros keep a body from shrinking more than `RATIO_MAX` times. So pages, batches and messages,
-which are limited by their stored size, stay limited when they are decoded.
+The zeros are padding, which keeps a body from shrinking more than `RATIO_MAX` times. So pages,
+batches and messages, which are limited by their stored size, stay limited when they are decoded.
 """
 
 from typing import Final
@@ -13,19 +13,23 @@ import zstandard
 from dynamo.errors import CodecError
 
 BODY_BYTES_MIN: Final = 256
-"""Smaller bodies save too little to pay for the 10 us."""
+"""The smallest body that is compressed. Smaller ones save too little for the 10 us it takes."""
 
 BODY_BYTES_MAX: Final = 2**18
-"""This much takes a millisecond of the event loop. Larger bodies are only copied, in steps."""
+"""The largest body that is compressed, which blocks the event loop for a millisecond.
+
+Larger bodies are only copied, in steps.
+"""
 
 RATIO_MAX: Final = 16
 SAVED_BYTES: Final = 4
 
-_LEVEL: Final = 1  # the fastest that codes entropy; it passes over random bytes at 1 GB/s or more
+# The fastest Zstandard level with entropy coding. It skips random bytes at 1 GB/s or more.
+_LEVEL: Final = 1
 
 
 def compressed(body: bytes) -> bytes | None:
-    """A body of an allowed size in its compressed form; None unless that saves a quarter."""
+    """Compress a body within the size bounds above. Returns None unless that saves a quarter."""
     frame = zstandard.compress(body, _LEVEL).ljust(len(body) // RATIO_MAX, b"\0")
     saved = len(body) - len(frame) - SAVED_BYTES
     return frame + saved.to_bytes(SAVED_BYTES) if 4 * saved >= len(body) else None

@@ -20,9 +20,10 @@ The current generation of a bucket is a fact, and the highest wins. No step read
 3. By 1 and 2, a request that begins after the flush's answer cannot meet its quorum before its
    coordinator knows of the flush, however long the coordinator was down.
 4. If a request's generation is flushed before the request ends, it is retried in the current one
-   (`node/requests/flushed.py`). So it shows no earlier key, and writes none that is flushed.
-   An ordered update is not retried once it has its stamp, since others may have seen it. It gets
-   none if its coordinator knows of the flush after its read, so by 3 it comes before the flush.
+   (`node/requests/flushed.py`). So it shows no earlier key, and writes none that is flushed. An
+   ordered update is not retried once it has its stamp, since others may have seen it. It gets no
+   stamp if its coordinator knows of the flush when its read ends, so by 3 a stamped update comes
+   before the flush.
 5. A flush first learns the generation from a flush quorum, and takes the next one. That quorum
    intersects the quorums of all earlier flushes and writes, so the new generation has no earlier
    write. Concurrent flushes may take the same generation, and are then one flush.

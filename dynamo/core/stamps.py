@@ -18,9 +18,9 @@ A *ballot* is the lowest stamp that a write may get. The read before the write s
 replicas. The ballot of an ordered update has a root just above the *floor*, and so above all stamps
 that were collected.
 
-A value without a stamp comes from a merging database or an earlier level. It is never outranked,
-and neither is the highest stamp of another cluster. If an unstamped value replaces stamped ones, it
-*inherits* their stamps, so that the values which they outranked stay hidden.
+A value without a stamp comes from a merging database or an earlier feature level. It is never
+outranked, and neither is the highest stamp of another cluster. If an unstamped value replaces
+stamped ones, it *inherits* their stamps, so that the values which they outranked stay hidden.
 """
 
 import zlib

@@ -29,8 +29,9 @@ PAGE_BYTES_MAX: Final = 2**17
 
 _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the members are decoded
 
-# Changes nothing, but is refused by any key except a string, and that refuses members. So the two
-# together are applied only to a missing key, by nodes of every level.
+# Guards the operation that adds members. This touch changes nothing, but is refused if the key
+# exists and is no string. A string passes it, but then refuses the members. So the members are
+# stored only in a missing key, and this works at every feature level.
 _UNLESS_COLLECTION: Final = Touch(None, ("lasting", "expiring"), returns_old=True)
 
 _REMOVED_FROM = {"field": Kind.HASH, "remove": Kind.SET, "member": Kind.ZSET}
@@ -67,7 +68,7 @@ class Limits(Struct, frozen=True):
 
     @property
     def has_chunks(self) -> bool:
-        """Whether the bucket takes large collections, whose members each have the size limit."""
+        """Whether the bucket allows large collections, where the size limit applies per member."""
         return self.members_max > MEMBERS_MAX
 
     @property

@@ -1,8 +1,8 @@
-"""Lets the pages of the origins in `http_origins` use the data paths (CORS). Pure.
+"""CORS: lets web pages from the origins in `http_origins` use buckets and keys. Does no IO.
 
-Other paths stay closed to them, so that a fault in an application's page cannot change members or
-users. No answer allows the browser's own credentials: a page sends `Authorization` itself, and
-reads nothing with a login that its visitor has typed for the console.
+Other paths stay closed to those pages, so that a bug in an application's page cannot change members
+or users. No answer allows the browser's own credentials: a page sends `Authorization` itself, and
+cannot use a login that its visitor has entered for the console.
 """
 
 from collections.abc import Iterable
@@ -18,12 +18,12 @@ _VARY: Final = "Vary: Origin\r\n"
 
 
 def is_allowed(request: HttpRequest, origins: frozenset[str]) -> bool:
-    """Whether a page of one of these origins asks for a path that is open to it."""
+    """Whether the request comes from one of `origins`, and is for a data path."""
     return request.headers.get("Origin") in origins and is_data_path(request.raw_path)
 
 
 def answer_lines(request: HttpRequest, origins: frozenset[str]) -> str:
-    """The header lines of every answer, errors included, on a node that allows some origins."""
+    """The CORS header lines for any response, errors included, of a node with `http_origins`."""
     if not is_allowed(request, origins):
         return _VARY
     # Without `no-store`, browsers guess a lifetime from `Last-Modified`, and show old values.
@@ -34,10 +34,10 @@ def answer_lines(request: HttpRequest, origins: frozenset[str]) -> str:
 
 
 def preflight_reply(methods: Iterable[str]) -> HttpReply:
-    """The answer to OPTIONS, by which a browser asks, without a login, what it may send."""
+    """The response to a CORS preflight: the OPTIONS request that a browser sends without login."""
     return HttpReply(
         204,
         f"Access-Control-Allow-Methods: {', '.join(methods)}\r\n"
-        "Access-Control-Allow-Headers: *, Authorization\r\n"  # `*` does not include that one
+        "Access-Control-Allow-Headers: *, Authorization\r\n"  # `*` excludes `Authorization`
         f"Access-Control-Max-Age: {_PREFLIGHT_AGE_S_MAX}\r\n",
     )

@@ -65,7 +65,7 @@ def receipt_line(receipt: str) -> str:
 
 
 def with_stand_in_header(reply: HttpReply, applies: bool = True) -> HttpReply:
-    """`reply` with the header that says that only stand-ins answered, if that `applies`."""
+    """Add the header `X-Dynamo-Primaries: 0` (only stand-ins answered) if `applies` is true."""
     return reply._replace(head=f"{reply.head}X-Dynamo-Primaries: 0\r\n") if applies else reply
 
 

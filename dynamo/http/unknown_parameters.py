@@ -1,6 +1,6 @@
-"""Warns of query parameters that have no effect, such as `W=1` or `sloppy_quorum=no`. Pure.
+"""Warns of query parameters that have no effect, such as `W=1` or `sloppy_quorum=no`. No IO.
 
-They are not refused, because programs send cache busters, and parameters that only Riak has.
+They are not refused, because applications send cache busters, and parameters that only Riak has.
 """
 
 from functools import lru_cache
@@ -25,7 +25,7 @@ _FLAGS: Final = frozenset(
 
 
 def warnings_for(query: str, accepted: tuple[str, ...]) -> tuple[str, ...]:
-    """The warnings for a query to a route that has the `accepted` parameters."""
+    """The warnings for a query string, given the parameters that its route accepts."""
     return (_warnings if len(query) > _CACHED_CHARS_MAX else _warnings_cached)(query, accepted)
 
 
@@ -50,5 +50,6 @@ def _warning(name: str, own: frozenset[str]) -> str | None:
     said = f"unknown-parameter: {quote(name, errors='replace')} has no effect"
     if meant := suspected_name(name, sorted(own)):
         return f"{said} (did you mean {meant}?)"
-    # Clients send one set of quorums with all requests, and a conditional write does use `r`.
+    # No warning for a parameter that other routes know: clients send the same quorums with all
+    # requests, and a conditional write does use `r`.
     return None if name in _KNOWN else said

@@ -94,7 +94,7 @@ class LocalCluster:
             command: the command to run instead of `python -m dynamo`.
             serves_redis: open the Redis port of each node, unless another program has it.
             secure: use TLS and require logins, from now on; see `credentials`.
-            node_type: makes the nodes, from the arguments of `NodeProcess`.
+            node_type: creates each node, given the arguments of `NodeProcess`.
         """
         self.nodes: dict[NodeId, NodeProcess] = {}
         self.data_dir = data_dir

@@ -66,7 +66,7 @@ def refusal_reason(headers: Headers, hosts: frozenset[str] | None) -> str | None
 
 
 def host_refusal_reason(headers: Headers, hosts: frozenset[str] | None) -> str | None:
-    """`refusal_reason` for a request whose page is allowed, wherever it is from."""
+    """Like `refusal_reason`, but checks only `Host`: for requests whose origin is allowed."""
     host = headers.get("Host", "")
     if hosts is not None and host and not _is_known(host, hosts):
         return _UNKNOWN_HOST

@@ -185,7 +185,7 @@ class Listener:
 MakeListener = Callable[
     [Callable[[], asyncio.Protocol], int, Callable[[], ssl.SSLContext | None] | None], Listener
 ]
-"""`Listener`, or what the simulation puts in its place."""
+"""Creates a listener: the class `Listener`, or the simulation's replacement for it."""
 
 
 def _keep_alive(port: socket.socket) -> None:

@@ -4,9 +4,9 @@ import asyncio
 from typing import Final
 
 _EARLY_S_MAX: Final = 0.002
-"""uvloop's timers count milliseconds, and can fire that much before their time."""
+"""How early a timer may fire, since uvloop's timers count whole milliseconds."""
 
 
 def until_tick_s(period_s: float) -> float:
-    """The time until the event loop's clock shows the next multiple of the period."""
+    """The seconds until the event loop's clock reaches the next multiple of `period_s`."""
     return period_s + _EARLY_S_MAX - (asyncio.get_running_loop().time() + _EARLY_S_MAX) % period_s

@@ -169,7 +169,7 @@ class RedisConnection(asyncio.Protocol):
         self._wake()
 
     def advance(self) -> None:
-        """On shutdown, close between two commands."""
+        """Begin the shutdown: close between two commands, or gracefully after `FINISH_S`."""
         if self._session is None:
             self._transport.close()
         self.client.is_node_stopping = True
@@ -232,9 +232,10 @@ class RedisConnection(asyncio.Protocol):
             self._close(lingers=session.has_input or not self._clients.is_stopped)
 
     def _may_close(self, session: RedisSession) -> bool:
-        """Whether a stopping node closes now.
+        """Whether a stopping node may close this connection now.
 
-        Right after a reply, a command is least likely to be on its way, except in a handshake.
+        It closes right after a reply, when a further command is least likely to be in flight. That
+        does not hold for a new connection, which may still be in its handshake.
         """
         is_new = self._api.stopwatch_s() < self.client.socket.connected_s + FINISH_S
         return session.is_between_commands and (self._clients.is_stopped or not is_new)
@@ -280,7 +281,10 @@ class RedisConnection(asyncio.Protocol):
         await self._wakeup
 
     def _on_wait(self) -> None:
-        """Before each attempt of a blocking pop: look for a disconnect, and read on to see one."""
+        """Run before each attempt of a blocking pop: end the wait if the client has disconnected.
+
+        It also resumes reading, so that a later disconnect is noticed.
+        """
         assert self._session is not None
         if self.client.waiter and _has_peer_closed(self._transport):
             self.client.waiter.end()
@@ -367,7 +371,11 @@ class RedisConnection(asyncio.Protocol):
 
 
 def _has_peer_closed(transport: asyncio.BaseTransport) -> bool:
-    """Ask the socket, since the event loop reports the end of input only after the input."""
+    """Whether the client has closed its end of the connection.
+
+    This polls the socket, since the event loop reports the end of input only after all earlier
+    input.
+    """
     if transport.is_closing() or (socket := transport.get_extra_info("socket")) is None:
         return transport.is_closing()
     poll = select.poll()

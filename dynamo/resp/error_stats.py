@@ -1,4 +1,4 @@
-"""Counts the error replies of a node, and logs refusals, which some programs hide from users."""
+"""Counts a node's error replies, and logs refused commands, which some applications hide."""
 
 import logging
 import re
@@ -12,23 +12,23 @@ from dynamo.core.metrics import Count, Metric
 log = logging.getLogger(__name__)
 
 CODES_MAX: Final = 128
-"""Scripts can invent codes. Further ones count as ERR."""
+"""The most distinct error codes that are counted, as scripts can invent codes. The rest are ERR."""
 
 LOGGED_MAX: Final = 256
-"""Clients can invent commands. Further ones are only counted."""
+"""The most distinct refusals that are logged, as clients can invent commands. All are counted."""
 
 _REFUSALS: Final = ("UNSUPPORTED", "NOPERM")
 _WITH_METRIC: Final = (*_REFUSALS, "NOAUTH", "OOM", "TRYAGAIN")
 
 _CODE: Final = re.compile(r"[A-Z_]{1,32}(?=\s|$)")
-_FIXED_WORDS: Final = re.compile(r"[^'\d]*")  # a reason up to its first name or number
+_FIXED_WORDS: Final = re.compile(r"[^'\d]*")  # an error text up to its first quote or digit
 
 
 class ErrorStats:
-    """The error replies since the start of the node.
+    """Counts the error replies since the start of the node.
 
     Attributes:
-        by_code: how many began with each code.
+        by_code: the number of replies for each error code.
     """
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class ErrorStats:
         self._logged: set[tuple[str, str]] = set()
 
     def metrics(self) -> Sequence[Metric]:
-        """All errors, and those that an operator can remedy."""
+        """A counter of all error replies, and one for each code that an operator can act on."""
         return [
             Count("redis_errors", "error replies to Redis clients", self.by_code.total),
             *(

@@ -2,7 +2,7 @@
 
 Clients differ in what makes them move. Jedis and go-redis listen for `+switch-master`, and
 node-redis for `+sdown` and `-sdown`. redis-py, ioredis and Lettuce ask again only after a lost
-connection, never after an error. So a node tells its subscribers of every change, and closes its
+connection, never after an error. So a node notifies its subscribers of every change, and closes its
 connections when it is cut off.
 """
 
@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_S = 0.5
 
 REPEAT_LOOKS: Final = 6
-"""The events are repeated after this many checks.
+"""The number of checks after which the Sentinel events are sent again.
 
 Jedis follows the latest message of any Sentinel, and a node that is being cut off may announce
 itself as master just before it notices the partition.
@@ -68,7 +68,10 @@ class SentinelFailover:
                 connection.close_gracefully()
 
     def _disconnect_clients(self) -> None:
-        """Close the connections to databases that were to be left at two checks in a row."""
+        """Disconnect the clients of each database that two checks in a row have said to leave.
+
+        See `Readiness.databases_to_leave`.
+        """
         lacking = self._readiness.databases_to_leave()
         given_up, self._lacking_quorum = lacking & self._lacking_quorum, lacking
         new, self._disconnected_databases = given_up - self._disconnected_databases, given_up

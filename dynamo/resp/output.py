@@ -27,9 +27,10 @@ async def encode_replies(
     replies: Iterable[Reply],
     on_error: Callable[[int, bytes], None],
 ) -> bytearray:
-    """Encode the replies. Their bytes reuse the memory that was reserved for the values read.
+    """Encode the replies. They reuse the memory that was reserved for the values read.
 
-    `on_error` gets each error, also one inside an EXEC's reply, with its index in the batch.
+    `on_error` is called for each error reply, also inside an EXEC's reply, with the index of its
+    command in the batch.
     """
     output, memory, pace = bytearray(), client.memory, client.pace
     published = client.published

@@ -27,7 +27,7 @@ class RespServer:
             api: what is served.
             clients: the connections of all front ends; whoever owns them ends them.
             backlog: the most connections that wait to be accepted.
-            listener: makes the port.
+            listener: creates the listening socket; the simulation replaces it.
         """
         self.totals = totals = ConnectionTotals(started_s=asyncio.get_running_loop().time())
         self._failover = SentinelFailover(

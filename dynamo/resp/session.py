@@ -72,7 +72,7 @@ class RedisSession:
         self._stopwatch_s = client.api.stopwatch_s
         self._activity = client.totals.activity
         self._calls: list[Call] = []  # the commands of the batch that were not refused
-        self._refused: dict[int, str] = {}  # the names of the others, by their index in the batch
+        self._refused: dict[int, str] = {}  # names of refused commands, by index in the batch
         self._began_s = 0.0
         # The command that ends the batch because it, or its login check, must be awaited: (command,
         # words, pending check).
@@ -103,7 +103,7 @@ class RedisSession:
 
     @property
     def is_between_commands(self) -> bool:
-        """Whether no command has arrived in part, and no MULTI or WATCH is open."""
+        """Whether no command is partly received, and no MULTI or WATCH is open."""
         return not (self.held_bytes or self.is_in_multi or self._client.watched)
 
     @property

@@ -15,8 +15,11 @@ log = logging.getLogger(__name__)
 
 REDIAL_S_MIN = 0.05
 REDIAL_S_MAX = 1.0
-"""The pause between dials doubles from the minimum to the maximum. A node that stays away costs
-one dial a second. One that has restarted ends the pause with its hello."""
+"""The bounds of the pause between dials, which doubles after each failure.
+
+A peer that stays down costs one dial a second. A peer that has restarted ends the pause by dialling
+this node (`on_hello`).
+"""
 
 REDIALS_AT_ONCE = 8
 """Peers that were silent at their last dial take turns, so with more of them each waits longer.
@@ -67,9 +70,10 @@ class PeerLink:
         self.task.add_done_callback(lambda _task: self._end_attempt())
 
     def on_hello(self, start: bytes) -> None:
-        """The peer has dialled this node. Only its first hello after a start ends a pause.
+        """Note that the peer has dialled this node. `start` identifies the peer's process.
 
-        Otherwise two nodes whose connections keep breaking would dial each other without a pause.
+        Only the first hello of each process ends the pause before the next dial. Otherwise two
+        nodes whose connections keep breaking would dial each other without a pause.
         """
         if start != self._peer_start:
             self._peer_start = start

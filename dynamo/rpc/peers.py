@@ -140,7 +140,7 @@ class Peers(CallerOwner):
             self._link(node)
 
     def on_hello(self, node: NodeId, start: bytes) -> None:
-        """A process of a peer has dialled this node, so it can be dialled back."""
+        """Note that a peer has dialled this node, so that a restarted peer is redialled at once."""
         if (link := self._links.get(node)) is not None:
             link.on_hello(start)
 

@@ -68,7 +68,8 @@ class RpcServer(PeerConnections):
         requests_expired: requests whose deadline had passed before they were handled. They get no
             reply, because the peer no longer waits.
         refused: refused handshakes.
-        on_hello: called with each peer that is welcomed, and the start of its process.
+        on_hello: called after each accepted handshake, with the peer and the id of its process's
+            start.
     """
 
     def __init__(

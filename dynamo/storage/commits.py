@@ -42,7 +42,7 @@ def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> in
 def may_use_reserve(
     batch: Batch, get: Callable[[Table, bytes], bytes | None], spare_bytes: int
 ) -> bool:
-    """Whether a batch is stored although the space for data is used up."""
+    """Whether a batch may use the disk reserve: it adds nothing, or is a removal that fits."""
     return added_bytes(batch, get) <= (spare_bytes if isinstance(batch, RemovalBatch) else 0)
 
 
@@ -76,7 +76,8 @@ class CommitQueue:
 
     @cached_property
     def _clock_s(self) -> Callable[[], float]:
-        return asyncio.get_running_loop().time  # Python 3.11 makes a system call to find the loop
+        # Cached, since Python 3.11 makes a system call to find the running loop.
+        return asyncio.get_running_loop().time
 
     @property
     def counts(self) -> CommitCounts:
@@ -85,7 +86,7 @@ class CommitQueue:
 
     @property
     def delay_s(self) -> float:
-        """See `Engine.commit_delay_s`."""
+        """How long the last commit took, or the pending one if longer (`Engine.commit_delay_s`)."""
         if not self.queued_bytes:
             return self._last_took_s
         return max(self._clock_s() - self._waits_since_s, self._last_took_s)

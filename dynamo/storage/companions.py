@@ -41,7 +41,7 @@ class Companion(Protocol):
     """A table whose changes are stored in the same batch as those of the objects."""
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
-        """Append this table's operations for `changes`, one change for each key, to the batch.
+        """Append this table's operations to the batch. `changes` has one change for each key.
 
         The engine may refuse the batch, so this must have no other effect. A returned function is
         called as soon as the batch is queued.

@@ -53,7 +53,7 @@ Batch = Sequence[Operation]
 
 
 class RemovalBatch(list[Operation]):
-    """A batch that leaves no key with more content, and so may use `Engine.spare_bytes`.
+    """A batch in which no key's content grows, and which may therefore use `Engine.spare_bytes`.
 
     It can still add bytes: clocks grow, and replaced chunks may have to stay for a while.
     """
@@ -223,7 +223,7 @@ class Engine(Protocol):
 
     @property
     def commit_delay_s(self) -> float:
-        """How long the last flush took, or the current one if it has taken longer already."""
+        """How long the last disk flush took, or the current one if it has taken longer already."""
         ...
 
     @property
@@ -233,7 +233,7 @@ class Engine(Protocol):
 
     @property
     def spare_bytes(self) -> int:
-        """How much a `RemovalBatch` may add: the free space, and a part of the reserve."""
+        """The bytes that a `RemovalBatch` may add: the free space plus part of the reserve."""
         ...
 
     @property

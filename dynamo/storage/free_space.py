@@ -130,12 +130,15 @@ class FreeSpace:
         return room_bytes - min(_KEY_BYTES_MAX, held_bytes // 64)
 
     def for_content(self) -> tuple[int, int]:
-        """How many bytes of values a write can add, and a removal. Pages may be half empty."""
+        """The bytes of values that can still be added: (by a write, by a removal).
+
+        Both are half of the space, since pages may be half empty.
+        """
         free_bytes = max(self._for_state_bytes() - self._engine.queued_bytes, 0)
         return free_bytes // 2, self._engine.spare_bytes // 2
 
     def open_reserve(self, storage_key: bytes) -> None:
-        """For a moment, count all writes of a key as removals."""
+        """For a short time, treat all writes of a key as removals, which may use the reserve."""
         keys = self._open_until_s
         keys.pop(storage_key, None)
         keys[storage_key] = asyncio.get_running_loop().time() + _OPEN_S
@@ -143,7 +146,7 @@ class FreeSpace:
             del keys[next(iter(keys))]
 
     def is_reserve_open(self, storage_key: bytes) -> bool:
-        """Whether `open_reserve` was just called for this key."""
+        """Whether writes of this key may use the disk reserve now (`open_reserve`)."""
         until_s = self._open_until_s.get(storage_key)
         return until_s is not None and asyncio.get_running_loop().time() < until_s
 
@@ -176,7 +179,7 @@ class FreeSpace:
 
     @property
     def has_given_up(self) -> bool:
-        """Whether space has been short ever since nothing could be freed."""
+        """Whether `give_up` was called, and free space has been short ever since."""
         return self._waits_below_bytes != math.inf
 
     def give_up(self) -> None:

@@ -30,7 +30,7 @@ class Disk:
 
     Attributes:
         held_bytes: the size of all values.
-        bytes_max: data that would make them larger is refused.
+        bytes_max: the limit of `held_bytes`; data beyond it is refused.
         full: another program has taken all free space, so batches that add data are refused.
         reserve_bytes: how much removals may add to a full disk.
         exhausted: the reserve is gone too, so every batch is refused.
@@ -53,7 +53,7 @@ class Disk:
 
     @property
     def spare_bytes(self) -> int:
-        """How much removals may add."""
+        """The bytes that removals may add: the free space plus the unused reserve."""
         left_bytes = max(self.reserve_bytes - self._reserve_used_bytes, 0)
         return 0 if self.exhausted else self.room_bytes + left_bytes
 

@@ -68,7 +68,7 @@ _BATCH_BYTES_MAX = 4 * 2**20
 """The most bytes of states that a batch holds in memory while it is built."""
 
 MakeState = Callable[[Siblings, Actor, int], Siblings]
-"""Computes a write's new state from the old state, the minting actor and its number of dots.
+"""Computes a write's new state from the old state, the actor, and its count of minted dots.
 
 The caller decides what is written and what it supersedes, see `Siblings.write`.
 """
@@ -90,8 +90,10 @@ class ObjectStore(ObjectReader):
         space: tracks the free disk space, and delays writes while it is low.
         unverified: the keys whose lost records were replaced, perhaps by older states.
         on_written: called with the keys of each batch of writes that is coordinated here.
-        is_flushed: whether a key is of a past generation, so that a merge need not store it.
-        shortened: the prefixes of the keys whose records may have a short form (`short_forms.py`).
+        is_flushed: whether a key is of a flushed bucket generation, so that a merge need not store
+            it.
+        shortened: the prefixes of the keys whose records may be stored in a compact form
+            (`short_forms.py`).
     """
 
     def __init__(
@@ -109,7 +111,8 @@ class ObjectStore(ObjectReader):
             partition_of: the partition of an encoded key.
             rng: draws actors. Two processes must never get the same numbers from theirs.
             companions: the tables that are updated together with the objects.
-            owner: "cluster/node", by which reports name the actors.
+            owner: "cluster/node", which is hashed into the actors so that reports can find their
+                node.
         """
         super().__init__(engine, partition_of, self._mark_suspect)
         self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES), owner)
@@ -288,7 +291,8 @@ class ObjectStore(ObjectReader):
 
         Raises:
             Overloaded: too much waits for the disk; nothing was stored.
-            StorageError: the disk cannot be read; nothing was stored, nor if a `MakeState` raises.
+            StorageError: the disk cannot be read; nothing was stored. Nothing is stored either if a
+                `MakeState` raises.
         """
         batch: dict[bytes, ObjectChange] = {}
         states: list[bytes] = []
@@ -484,7 +488,11 @@ class ObjectStore(ObjectReader):
             awaited[id(followers)] = followers
 
     def _removes(self, change: ObjectChange) -> bool:
-        """Whether a change leaves its key no larger, here or where its coordinator has found it."""
+        """Whether a change counts as a removal, which may use the disk reserve.
+
+        It does if the key's content does not grow here, or if its coordinator has announced a
+        removal.
+        """
         if not change.after or self.space.is_reserve_open(change.storage_key):
             return True
         before, after = map(decode_siblings, (change.before, change.after))

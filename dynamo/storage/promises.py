@@ -1,7 +1,7 @@
 """What a replica has promised to the coordinators of ordered updates (`node/extensions/ordering/`).
 
-The promises are a term for each partition, and one floor for stamps. Both only rise. They are rows
-of `META`, so they can be stored on a full disk.
+The promises are a term (a Paxos ballot number) for each partition, and one *floor*: a lower bound
+for new stamps. Both only rise. They are rows of `META`, so they can be stored on a full disk.
 
 As a `Companion`, this raises the floor whenever a key loses a stamp that no higher stamp replaces:
 when a dead key is collected, or a restore or a plain object overwrites it. So the key's next stamp

@@ -33,7 +33,10 @@ PARTITION_BYTES = 2
 """
 
 SHORTENED_BYTES_MIN = 300
-"""A smaller state keeps its form, or else its tombstone would need more space than it frees."""
+"""The smallest state that is stored in a short form (`short_forms.py`).
+
+If a smaller state were shortened, its tombstone would need more space than its deletion frees.
+"""
 
 _DIGEST_BYTES = 16
 CUT_BYTES = KEY_BYTES_MAX - _DIGEST_BYTES
@@ -76,7 +79,7 @@ def next_storage_key(storage_key: bytes) -> bytes:
 def seal(storage_key: bytes, key: bytes, payload: bytes, shorten: bool = False) -> bytes:
     """Build the record of `key`: its payload with a checksum that is bound to `storage_key`.
 
-    With `shorten` (level 5), a payload that has a short form is stored in that.
+    With `shorten` (feature level 5), the payload is stored in a short form if one fits it.
     """
     if len(storage_key) == KEY_BYTES_MAX:
         payload = len(key).to_bytes(_LENGTH_BYTES, "big") + key + payload
@@ -120,7 +123,7 @@ def unseal_in_steps(
     To copy or hash 40 MB in one call would keep the interpreter's lock from the event loop for
     20 ms. `join` releases it.
     """
-    if len(record) <= _STEP_BYTES:  # every short form is
+    if len(record) <= _STEP_BYTES:  # this includes every record in a short form
         try:
             return unseal(storage_key, prefix_bytes, bytes(record))
         except Corrupted:

@@ -1,4 +1,4 @@
-"""The short forms in which a record holds the state that a Redis SET leaves (format 10).
+"""*Short forms*: compact encodings on disk of the state that a Redis SET writes (format 10).
 
 That state has its actor, counter and time four times each, and its expiry three times. A short form
 has each field once, and none of the constant bytes. It exists only on disk: `records.py` restores
@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 _NUMBER: Final = rb"(?:[\0-\x7f]|\xcc.|\xcd.{2}|\xce.{4}|\xcf.{8})"  # in MessagePack
 _ACTOR_COUNTS: Final = range(2, 9)
 
-# Each field but the last shows where it ends, so they need no separator.
+# The pattern of each field. All but the last determine their own length, so need no separators.
 _FIELDS: Final = {
     b"clock": b"|".join(rb"\x%02x.{%d}" % (20 * n, 20 * n) for n in _ACTOR_COUNTS),
     b"actor": rb".{8}",
@@ -50,9 +50,9 @@ class Form(NamedTuple):
 
     Attributes:
         tag: its index in `FORMS`, as one byte.
-        match_state: finds the fields in a state.
-        match_short: finds them in the short form.
-        layout: gives the state, as `layout % repeated(fields)`.
+        match_state: extracts the fields from a full state.
+        match_short: extracts the fields from the short form.
+        layout: the format string that rebuilds the full state, as `layout % repeated(fields)`.
     """
 
     tag: bytes
@@ -80,7 +80,7 @@ def _form(tag: bytes, template: bytes) -> Form:
 
 
 FORMS: Final = (
-    # One actor has written the key, or several have.
+    # The first form is for a key written by one actor, the second for several actors.
     _form(
         b"\0",
         b"\0\0\0\x14{actor}\0\0\0\0{clock_counter}\0\0\0\x01%b\x81\xc4\x08{actor}{counter}%b"

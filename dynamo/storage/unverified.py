@@ -1,9 +1,9 @@
-"""The keys whose lost record was replaced by a state that may be older.
+"""Tracks the keys whose damaged or lost record was replaced by a state that may be older.
 
 The replacement can come from a replica that is behind, or from a write that found nothing to build
-on. So it counts for no read until it was compared with all other primaries
+on. So it counts towards no read quorum until it was compared with all other primaries
 (`node/sync/verifier.py`). A key is listed in the commit that replaces its record, so after a crash
-the disk has either the damage or the entry.
+the disk has either the damaged record or the key's entry in this list.
 """
 
 import asyncio
@@ -21,12 +21,12 @@ _PREFIX: Final = b"unverified/"
 
 
 class UnverifiedKeys:
-    """The list, in memory and in rows of `META`.
+    """The list of unverified keys, kept in memory and in rows of the table `META`.
 
     Attributes:
         keys: each encoded key, with a number that rises whenever a lost record of it is replaced.
-        added: set when that happens.
-        may_store: whether the cluster's level allows entries on disk.
+        added: an event that is set at each such replacement.
+        may_store: whether the cluster's feature level allows entries on disk.
     """
 
     def __init__(self, engine: Engine, is_lost: Callable[[bytes], bool]) -> None:
@@ -38,7 +38,7 @@ class UnverifiedKeys:
         self.may_store: Callable[[], bool] = lambda: True
 
     def remove(self, key: bytes) -> None:
-        """Let a key count again. If the commit fails, it is compared again after a restart.
+        """Mark a key as verified. If the commit fails, it is verified again after a restart.
 
         Raises:
             Overloaded: too much waits for the disk.
@@ -47,7 +47,7 @@ class UnverifiedKeys:
         del self.keys[key]
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
-        """List the keys whose lost records these changes replace."""
+        """Add to the list, in the same batch, the keys whose lost records these changes replace."""
         keys = [change.key for change in changes if change.after and self._is_lost(change.key)]
         if keys and self.may_store():
             batch += [PutRow(Table.META, _row_of(key), key) for key in keys]

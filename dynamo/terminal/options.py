@@ -38,7 +38,11 @@ _ADVICE = re.compile(
     r"`(dynamo (?:bucket|cluster|dump|gossip|hints|region|restore|status|user)\b"
     r"(?:(?!--config|--node)[^`])*)`(?! there| in )"
 )
-"""A quoted command that asks a cluster, unless it is for another region or another user."""
+"""Matches a `dynamo` command in backticks within advice, if the command asks a cluster.
+
+It does not match one that names its node or settings file, or is followed by "there" or "in": those
+are for another region or another user.
+"""
 
 _F = TypeVar("_F", bound=Callable[..., object])
 
@@ -86,7 +90,8 @@ def quorum_text(ctx: click.Context, param: click.Parameter, given: str | None) -
 def node_list(given: Sequence[str]) -> list[str]:
     """The URLs in an option that may be repeated and may contain commas.
 
-    A name such as `n3` is that node of the local cluster, if there is one, and else a host.
+    A name such as `n3` means that node of the local cluster if there is one, and otherwise a host
+    name.
 
     Raises:
         click.BadParameter: a URL is empty.
@@ -123,7 +128,7 @@ def connection_advice(error: str) -> list[str]:
 
 
 def _default_urls() -> list[str]:
-    """The default port; or the only local cluster, if nothing listens there."""
+    """The URLs without `--node`: the default, or the only local cluster if that port is closed."""
     if len(clusters := running_clusters()) == 1:
         default = urlsplit(URL_DEFAULT)
         try:
@@ -131,7 +136,7 @@ def _default_urls() -> list[str]:
         except ConnectionRefusedError:
             return [*node_urls(clusters[0]).values()] or [URL_DEFAULT]
         except OSError:
-            pass  # the request reports it
+            pass  # the request itself will report this error
     return [URL_DEFAULT]
 
 
@@ -194,7 +199,10 @@ def repeated_command(option: str) -> str:
 
 
 def for_same_nodes(advice: str) -> str:
-    """Add `repeated_options` to the commands that a text quotes, also one written by a node."""
+    """Add the current connection options to each `dynamo` command that `advice` quotes.
+
+    The advice may also come from a node. See `repeated_options`.
+    """
     options = shlex.join(repeated_options())
     return _ADVICE.sub(lambda found: f"`{found[1]} {options}`", advice) if options else advice
 

@@ -317,7 +317,10 @@ class MapKey(CollectionKey[dict[str, Any]]):
 
 
 def _warned(fetched: Fetched[_V], consequence: str) -> Fetched[_V]:
-    """Warn if only stand-ins answered. For methods that do not return `reached_primary`."""
+    """Return `fetched`, after a warning if only stand-ins answered.
+
+    For methods whose result has no `reached_primary`.
+    """
     if not fetched.reached_primary:
         warn_of_stand_ins(consequence)
     return fetched

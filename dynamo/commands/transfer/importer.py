@@ -151,7 +151,8 @@ class Importer:
                 outcomes[key] = stored
             elif not stored:
                 refused.append(key)
-        # The write that came first may be an earlier attempt of this import.
+        # These keys already exist. An earlier attempt of this import may have written them, so
+        # compare their values.
         for key, found in with_retries(self._get, refused, self._retry_s):
             is_equal = not isinstance(found, DynamoError) and _is_equal(page[key].siblings, found)
             outcomes[key] = ImportOutcome.EQUAL if is_equal else ImportOutcome.KEPT

@@ -98,8 +98,9 @@ class LargeKeyTransfer:
         """Store a large collection, replacing the versions in `found`.
 
         It is one write, by a new actor id that is never used again. Sending the chunks can take
-        minutes, so the head follows only if `is_wanted()` is true by then. Returns whether it is
-        stored. Unless it `replaces`, it is not if it conflicts with a write that has come first.
+        minutes, so the collection's root record is sent only if `is_wanted()` is still true then.
+        Returns whether the collection was stored. Without `replaces`, it is not stored if it
+        conflicts with an earlier write.
         """
         dot, now_ms = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1), self._requests.cluster_ms()
         members = ChunkedMembers(collection.kind, collection.build(dot, now_ms))

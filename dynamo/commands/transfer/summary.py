@@ -34,7 +34,7 @@ class TransferSummary:
 
     @property
     def conflicts(self) -> int:
-        """The entries that were skipped because their keys have other values."""
+        """The number of entries that were skipped because their keys have other values."""
         return self._counts[ImportOutcome.KEPT]
 
     def add(self, page: list[Done]) -> bool:

@@ -1,7 +1,8 @@
-"""What the operations of one update may load of a large collection, with all its scripts.
+"""Limits how much of a large collection one update may load, including all its scripts.
 
-They run in one turn of the loop, and may hold every member that they load. `Forest.load` charges
-each chunk before it reads it, so no command needs a limit of its own for time or memory.
+An update's operations run without yielding to the event loop, and may keep every member that they
+load in memory. `Forest.load` charges each chunk to the budget before it reads it, so no command
+needs a limit of its own for time or memory.
 """
 
 from typing import Final
@@ -11,21 +12,24 @@ from dynamo.errors import BadRequest
 
 STEPS_MAX: Final = 2_000_000
 BYTES_MAX: Final = 160 * 2**20
-"""Enough for a member of the largest default size and its two neighbours."""
+"""The most bytes that one update may load of a large collection.
+
+It is enough for a member of the largest default size and its two neighbours.
+"""
 
 _REMEDY: Final = "take fewer members in one command, and fewer commands in one MULTI or script"
 TOO_MUCH_WORK: Final = f"this is too much work on a large key at once; {_REMEDY}"
 
 
 class Budget:
-    """The work and the bytes that one attempt of an update has left.
+    """The limits on work steps and loaded bytes for one attempt of an update.
 
     Attributes:
-        steps_max: the `Forest.steps` after which it loads nothing more.
+        steps_max: the value of `Forest.steps` above which no more chunks are loaded.
     """
 
     def __init__(self, steps: int, member_bytes_max: int) -> None:
-        """Begin at these `Forest.steps`. A node that allows larger members gets more of both."""
+        """`steps` is the current `Forest.steps`. A high `member_bytes_max` raises both limits."""
         scale = max(1.0, 2.5 * member_bytes_max / BYTES_MAX)
         self.steps_max = steps + scale * STEPS_MAX
         self._bytes_max = int(scale * BYTES_MAX)
@@ -33,7 +37,7 @@ class Budget:
         self._charged: set[ChunkId] = set()
 
     def charge(self, chunk_id: ChunkId, size_bytes: int) -> None:
-        """Count a chunk's bytes, once. Raises `BadRequest` if they do not fit."""
+        """Count a chunk's bytes, unless already counted. Raises `BadRequest` above the limit."""
         if chunk_id not in self._charged:
             self._charged.add(chunk_id)
             self._size_bytes += size_bytes

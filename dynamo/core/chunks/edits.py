@@ -75,7 +75,7 @@ def _in_order(changes: Mapping[bytes, bytes | None]) -> list[_Edit]:
 
 
 def _stays(forest: Forest, ref: Ref, leaf: LeafChunk, edits: list[_Edit]) -> bool:
-    """Whether a leaf has one large item that only gets neighbours, and need not be made again."""
+    """Whether a leaf can be reused as it is: it has one large item, which no edit changes."""
     is_large = ref.count == 1 and ref.size_bytes > forest.leaf_bytes
     return is_large and not any(key in leaf.items for _, key, _ in edits)
 

@@ -108,7 +108,7 @@ class Forest:
         budget: limits `load` while an update applies its operations.
         progress: the state of long work, kept for the request's next attempt.
         searched: for each text searched for, whether each visited subtree contains it; for a leaf
-            of that text alone, the element's name.
+            whose only element is that text, the element's name instead.
         has_paused: whether any work has raised `Unfinished`.
         has_resumed: whether this attempt has reused earlier progress.
         is_editing: paused work needs chunks in `made` that no root reaches yet.
@@ -137,18 +137,21 @@ class Forest:
         self._calls: Counter[Hashable] | None = None
 
     def load(self, ref: Ref) -> TrieChunk:
-        """A chunk, which the caller must not change.
+        """Load a chunk. The caller must not change it.
 
         Raises `ChunksMissing` or `CodecError`, and `BadRequest` if the `budget` is spent.
         """
         made = self.made.get(ref.id)
         self.steps += 1 if made else _LOAD_STEPS
-        if ref.count == 1:  # other leaves are small, so the steps limit their bytes too
+        # Only a leaf with a single item can be large. For the other leaves, the limit on steps
+        # bounds the bytes too.
+        if ref.count == 1:
             self._charge(ref.id, ref.size_bytes)
         if self.budget is not None and self.steps > self.budget.steps_max:
             raise BadRequest(TOO_MUCH_WORK)
         chunk = made[1] if made else self.source.load(ref.id)
-        if type(chunk) is InnerChunk and len(chunk.path) > LEAF_BYTES:  # no reference tells this
+        # A very long path is charged after loading, since `ref` does not state its length.
+        if type(chunk) is InnerChunk and len(chunk.path) > LEAF_BYTES:
             self._charge(ref.id, len(chunk.path) // 2)
         return chunk
 
@@ -212,10 +215,11 @@ class Forest:
     def run(
         self, work: Iterator[None], progress: RewriteProgress, *, may_pause: bool = True
     ) -> None:
-        """Run `work` to its end, or raise `Unfinished` once it exceeds its slice.
+        """Run `work` to its end, or raise `Unfinished` once it exceeds its slice of steps.
 
-        `work` yields wherever it can pause, and holds only a few chunks at a time. So the `budget`
-        counts only its steps, and does not end it once it has begun.
+        `work` yields wherever it can pause, and holds only a few chunks at a time. So its bytes are
+        not charged to the `budget`, and its steps are checked against the budget only before it
+        begins.
         """
         if (budget := self.budget) is not None and self.steps > budget.steps_max:
             raise BadRequest(TOO_MUCH_WORK)

@@ -24,7 +24,7 @@ CHUNKED: Final = "chunked"
 # The bytes that mark an encoded value as chunked, after its 4-byte length prefix.
 _TYPE_TAG: Final = b"\x99" + msgspec.msgpack.encode(CHUNKED)
 _TYPE_TAG_AT: Final = slice(4, 4 + len(_TYPE_TAG))
-_ITEM_BYTES: Final = 4  # what an encoding adds to each member
+_ITEM_BYTES: Final = 4  # the encoding overhead of each member
 _length_at = struct.Struct(">I").unpack_from
 
 

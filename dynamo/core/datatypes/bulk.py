@@ -64,9 +64,9 @@ def may_be_bulk(draft: Draft, update: op.Update) -> bool:
 
 
 def extra_time_s(operations: Sequence[Operation]) -> float:
-    """How much longer than usual an update may take, since it names or draws many members.
+    """The extra timeout for an update that lists many members, or pops many from a set.
 
-    Pushes get no more time: they are quick, and a client that gives up would repeat them.
+    List pushes get no extra time: they are quick, and a client that gives up would repeat them.
     """
     count = -_USUAL_MEMBERS_MAX
     for operation in operations:

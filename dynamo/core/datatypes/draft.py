@@ -65,7 +65,7 @@ class Draft(ListEditor):
     """The working copy of a key during an update, to which operations are applied one by one.
 
     Attributes:
-        version: returns the key's version as of the operations so far, for `CheckVersion`.
+        version: returns the key's version after the operations applied so far, for `CheckVersion`.
     """
 
     version: Callable[["Draft"], int] = staticmethod(lambda _draft: 0)

@@ -243,7 +243,7 @@ class Editor:
         if pop.kind is Kind.SET and count < size:
             return self._pop_at_random(root, count)
         first = size - count if pop.takes_highest else 0
-        if count == 1:  # the usual pop, which always fits an answer
+        if count == 1:  # the usual case; one member always fits into a reply
             members = dict([next(order.members_from(first))])
         else:
             members = _to_pop(root, pop.kind, InRange(None, offset=first, count=count))
@@ -251,7 +251,8 @@ class Editor:
         return Result(removed, sorted_sets.packed(pop.kind, members))
 
     def _pop_at_random(self, root: ContentNode, count: int) -> Result:
-        # An update that has paused keeps its dot, and so draws the same members again.
+        # The seed comes from the update's dot, which a paused update keeps. So its retry picks the
+        # same members.
         self._draws += 1
         seed = hash128(b"%b %d %d" % (*self.dot, self._draws))
         members = _to_pop(root, Kind.SET, AtRandom(None, count, repeats=False, seed=seed))

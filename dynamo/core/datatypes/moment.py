@@ -17,17 +17,17 @@ class Moment(NamedTuple):
             as alive, because that read may have missed a TTL extension.
         settled_ms: incarnations that expired by then can no longer have their TTL extended
             (`updates.py`).
-        encoding: the encoding of the version to write, numbered by the level that introduced it.
-            It is the cluster's level, but at most 3 where each update reads all acknowledged
-            updates, since the records of level 4 are not needed there.
+        encoding: the encoding of the version to write, numbered by the feature level that
+            introduced it. It is the cluster's feature level, but at most 3 where each update reads
+            all acknowledged updates, since the records of level 4 are not needed there.
         deletes_win: a delete also cancels concurrent updates of its key (`merging/deletes.py`).
         is_remote: whether an actor is in another region, whose claims do not compete with ours.
         is_space_short: a delete must free space, so it records no reset (`merging/resets.py`).
         is_ordered: the update is linearizable for its key, so no concurrent one is merged with it.
         forest: the chunks of the key; None where it can have none.
         stamping: the position of an ordered update in its key's order.
-        generation: that of the key (`core/generations.py`).
-        compresses: the level and the bucket allow a compressed value.
+        generation: the bucket generation of the key (`core/generations.py`).
+        compresses: the feature level and the bucket's properties allow a compressed value.
     """
 
     now_ms: int

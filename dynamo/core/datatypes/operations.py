@@ -91,9 +91,10 @@ class CheckVersion(_Operation, frozen=True):
 
 
 class Hold(CheckVersion, frozen=True):
-    """A check by the RENAME `holder`, as the first operation of an update. It needs level 5.
+    """A `CheckVersion` with which a RENAME locks or unlocks its old key. Needs feature level 5.
 
-    Without `expected` it makes other ordered updates of the key wait, and with it lets them go on.
+    It is the first operation of its update, and `holder` identifies the RENAME. Without `expected`,
+    it makes other ordered updates of the key wait. With `expected`, it lets them continue.
     """
 
     holder: int = 0
@@ -140,9 +141,9 @@ class Restore(_Operation, frozen=True):
 
 
 class MergeDumped(_Operation, frozen=True):
-    """Restores an encoded state of a dump (`core/dumps/restoring.py`). It needs level 5.
+    """Restores a key from its state in a dump (`core/dumps/restoring.py`). Needs feature level 5.
 
-    It is the only operation of its update. Result: the outcome, in `reason`.
+    It is the only operation of its update. Result: the restore's outcome, in `reason`.
     """
 
     state: bytes
@@ -379,12 +380,12 @@ class Update(Struct, frozen=True, array_like=True):
 
 
 class GroupUpdate(Update, frozen=True):
-    """The operations of several ordered commands. It needs level 5.
+    """One update with the operations of several ordered commands. Needs feature level 5.
 
-    Where one of the commands might fare otherwise alone, the whole update is refused.
+    The whole update is refused wherever a command might get a different result if it ran alone.
     """
 
-    is_group: bool = True  # tells it from an `Update` on the wire
+    is_group: bool = True  # distinguishes it from a plain `Update` on the wire
 
 
 class Refusal(enum.Enum):
@@ -490,7 +491,7 @@ def adds_no_data(operation: Operation) -> bool:
 
 
 NEVER_DELETING: Final = frozenset({AddInteger, Assign, Add, AddScores, PushElements})
-"""Frequent operations that cannot remove their key."""
+"""The common operation types that can never delete their key."""
 
 
 def has_one_winner(operation: Operation) -> bool:
@@ -504,7 +505,10 @@ def has_one_winner(operation: Operation) -> bool:
 
 
 def can_be_grouped(operations: Iterable[Operation]) -> bool:
-    """Whether these may share an update with other commands: none can abort it, or copies a key."""
+    """Whether these operations may share an update with those of other commands.
+
+    They may unless one of them can abort the update, or copies a whole key.
+    """
     for operation in operations:
         kind = type(operation)
         if kind in (CheckVersion, Hold, Restore, MergeDumped, Confirm):

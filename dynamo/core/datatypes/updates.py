@@ -76,10 +76,13 @@ APPENDED_BYTES_MAX = 2**30
 """Limits the bytes that one update's `Append`s copy, since each copies the whole string."""
 
 RANKED_MAX = 2**19
-"""Limits the members that one update's `Trim`s and `Pop`s sort in a key without chunks."""
+"""The most members that one update's `Trim`s and `Pop`s may sort in a key without chunks."""
 
 GROUP_ANSWER_BYTES_MAX: Final = 2**20
-"""Limits the results of a group, since its pops are admitted before any of them has its memory."""
+"""The size limit for all results of a `GroupUpdate`.
+
+Its pops are all admitted before memory is reserved for the reply of any of them.
+"""
 
 LATE_MS: Final = 500
 SETTLED_MS: Final = 1000
@@ -139,7 +142,7 @@ def state_after_update(
         actor: mints the dot.
         minted_count: see `Siblings.write`.
         update: the operations.
-        moment: the time and the level.
+        moment: the cluster time, the encoding to write, and the update's other inputs.
         bytes_max: the size limit for the value, and for all results together.
         run_script: applies a `Script`, which is refused without it.
 
@@ -163,14 +166,15 @@ def state_after_update(
         context = None if is_covered else context
     old_count = len(old.root.children) if old else 0
     draft = Draft(old, found.expired, dot, moment, context, found.ending)
-    # A long join is stored so that no request repeats it, and any on demand, to free chunks.
+    # Store the join of siblings even if no operation changes it, in two cases: it took long, so
+    # that no request should repeat it; or an empty update asks for it, to free chunks.
     draft.is_changed = (
         len(values) > 1
         and moment.forest is not None
         and (moment.forest.has_paused or (not update.operations and bool(roots_in(state))))
     )
     draft.version = partial(found.version, replaced)
-    # The budget covers no join, since a client cannot make that smaller.
+    # The budget starts after the join of the siblings, since a client cannot make that smaller.
     if forest := moment.forest:
         forest.budget = Budget(forest.steps, bytes_max)
     try:
@@ -202,7 +206,7 @@ def state_after_update(
     confirm = Confirm(*dot, new.expires_at_ms) if new and draft.has_claims else None
     if confirm is not None:
         due_ms = min(due_ms or NEVER_MS, moment.read_at_ms + CLAIMED_MS)
-    # A collection would be compressed anew for each member that changes.
+    # Only strings are compressed: a collection would be compressed again at each member's change.
     compress = moment.compresses and new is not None and new.kind is Kind.STRING
     after = state.write(actor, encode_value(value, compress=compress), replaced, minted_count)
     has_won = False
@@ -273,7 +277,8 @@ class _StateBefore:
     def version(self, replaced: Context, draft: Draft) -> int:
         """The version for WATCH: a hash of version vector, generation, and whether the key exists.
 
-        Once the draft has replaced the content, it is the version that the update will leave.
+        Once the draft has replaced the content, this returns the version that the key will have
+        after the update.
         """
         is_replaced, (actor, counter) = draft.content is not self.content, draft.dot
         seen = {**replaced, actor: counter} if is_replaced else self.seen

@@ -1,6 +1,7 @@
-"""Compares what a data type holds in a dump with what it holds in the cluster.
+"""Compares a data type's content in a dump with its live content in the cluster.
 
-An answer that depends on the members of a large collection is False without their chunks.
+A predicate that depends on the members of a large collection returns False if its chunks are not
+available.
 """
 
 from msgspec import Struct
@@ -15,7 +16,7 @@ from dynamo.core.siblings import Context
 
 
 def are_related(dumped: Content, live: Content) -> bool:
-    """Whether both go back to one creation of the key, or have been merged before."""
+    """Whether both contents stem from the same creation of the key, or were merged before."""
     roots = dumped.root, live.root
     if dumped.kind is not live.kind or dumped.created_at_ms == live.created_at_ms:
         return dumped.kind is live.kind
@@ -25,7 +26,7 @@ def are_related(dumped: Content, live: Content) -> bool:
 
 
 def is_contained(dumped: Content, live: Content) -> bool:
-    """Whether the live key shows all that the dumped one shows."""
+    """Whether the live content already includes everything in the dumped content."""
     if dumped.kind is not live.kind or len(dumped.root.children) > len(live.root.children):
         return False
     if dumped.kind in (Kind.LIST, Kind.HLL):
@@ -35,10 +36,11 @@ def is_contained(dumped: Content, live: Content) -> bool:
 
 
 def can_join(dumped: Content, live: Content, common: Context) -> bool:
-    """Whether the join keeps all of both. `common` has the dots that both have seen.
+    """Whether joining the contents loses nothing. `common` has the dots that both have seen.
 
-    It would keep one of two kinds, one of two texts or scores of a member, and one element for each
-    position of two lists. And a key without an expiry would adopt that of an unrelated one.
+    A join loses data where it must choose: between two data types, between two texts or scores of a
+    member, or between the elements at one position of two lists. Also, a key without an expiry
+    would adopt the expiry of an unrelated key.
     """
     if dumped.kind is not live.kind or live.kind is Kind.LIST:
         return False
@@ -50,7 +52,7 @@ def can_join(dumped: Content, live: Content, common: Context) -> bool:
 
 
 def _lacking(_name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
-    """A `MemberRule` that keeps a dumped member unless the live one shows the same."""
+    """A `MemberRule` that keeps a dumped member if the live key lacks it or any part of it."""
     dumped, live = nodes
     if dumped is None or live is None or (dumped.text, dumped.score) != (live.text, live.score):
         return dumped
@@ -58,7 +60,7 @@ def _lacking(_name: bytes, nodes: list[ContentNode | None]) -> ContentNode | Non
 
 
 class _Clashing(Struct, frozen=True):
-    """A `MemberRule` that keeps a member if the changes of both sides cannot all take effect."""
+    """A `MemberRule` that keeps a member whose dumped and live changes cannot both take effect."""
 
     common: tuple[tuple[Actor, int], ...]
 
@@ -67,7 +69,8 @@ class _Clashing(Struct, frozen=True):
         if dumped is None or live is None:
             return None
         old, new = self._changes(dumped), self._changes(live)
-        # Live increments can follow a dumped number. A live assignment must read as it was written.
+        # Live increments can be added to a dumped number. Any other live change must keep its
+        # value, so it clashes with dumped increments and with a different dumped value.
         only_adds = all(isinstance(entry, Run | FloatRun) for entry in new.entries)
         if only_adds:
             clashes = old.number is None

@@ -1,4 +1,4 @@
-"""Decides what a restore, or the import of a large collection, makes of one key.
+"""Decides the outcome for one key of a restore, or of the import of a large collection.
 
     the live key                                          outcome
     is missing, or is an earlier state of the dumped      restored
@@ -7,9 +7,10 @@
     can be merged so that all of both is kept             restored
     is anything else                                      conflict; with `replace`, restored
 
-A clock alone does not show a later state. An actor counts its writes over all keys, so a key that
-begins anew after a flush or a delete covers the old dots. A data type also has its time of creation
-(`comparing.py`). A PUT or SET has no need of that, as it replaces the whole value.
+A vector clock alone does not prove that the live key is a later state of the dumped key. An actor
+has one counter for all keys, so a key that is created again after a flush or a delete covers the
+old dots too. So for data types the creation times are also compared (`comparing.py`). A PUT or SET
+needs no such check, as it replaces the whole value.
 
 Dumped values cannot keep their dots in two cases:
 
@@ -75,7 +76,8 @@ def restored(
         held: the merge of its replicas.
         conflicts: the policy of its bucket.
         now_ms: the cluster time.
-        forest: the chunks of both. Without them, members that cannot be compared are a conflict.
+        forest: the chunks of both states. Without them, members that cannot be compared are a
+            conflict.
         is_own: the dump was made of this cluster.
         undelete: bring its values back if it is deleted.
         replace: resolve a conflict in favour of the dump.
@@ -91,7 +93,8 @@ def restored(
     elif _covers(held.seen() if is_own else live.seen, old.seen):
         if _is_later_state(old, live) or _is_contained(old, live):
             return "kept", held
-        # The key has begun anew. That is no conflict if it surely had the dumped values before.
+        # The key was deleted or flushed, and then created again. That is no conflict if it surely
+        # had the dumped values before.
         had_them = not is_own or _covers(held.seen(), _in_place_of(dumped, EMPTY).seen())
         outcome = "deleted" if had_them and not undelete else "conflict"
     elif _can_merge(old, live, conflicts, is_own=is_own):
@@ -113,7 +116,7 @@ def state_after_restore(
     moment: Moment,
     bytes_max: int,
 ) -> UpdateOutcome:
-    """`restored` as an update (`state_after_update`).
+    """Restore one key as an update: apply `restored`, and then `state_after_update`.
 
     An ordered update writes the result as one stamped value. So it is never joined with a
     concurrent write, even if it fails and stays on one replica.
@@ -138,11 +141,11 @@ def state_after_restore(
 
 
 class _Side(Struct, frozen=True):
-    """The dumped or the live key.
+    """The dumped or the live state of a key, decoded for comparison.
 
     Attributes:
         values: its siblings.
-        shown: those that a read returns or joins; none if the key is missing.
+        shown: the siblings that a read returns or joins; none if the key is missing.
         content: their join, if all are of a data type.
         seen: its clock, without the writes that only gave a data type a new dot or stamp.
     """
@@ -174,7 +177,7 @@ def _covers(one: Context, other: Context) -> bool:
 
 
 def _is_later_state(old: _Side, live: _Side) -> bool:
-    """Whether a live key whose clock covers the dumped one has changed or overwritten it."""
+    """Whether the live value changed or overwrote the dumped one, whose clock it covers."""
     if live.content is None or any(isinstance(one, Text) for one in live.content.root.entries):
         return True
     return old.content is not None and are_related(old.content, live.content)
@@ -198,7 +201,8 @@ def _can_merge(old: _Side, live: _Side, conflicts: Conflicts, *, is_own: bool) -
     common = {one: min(at, live.seen[one]) for one, at in old.seen.items() if one in live.seen}
     if old.content and live.content:
         versions = versions_of(old.values + live.values)
-        # Unrelated keys of one cluster would take each other's entries for removed.
+        # Unrelated contents from one cluster must not be joined: each clock may cover the other's
+        # entries, which would then count as removed.
         return (
             (not (is_own or common) or are_related(old.content, live.content))
             and without_ended(versions) == versions
@@ -206,9 +210,11 @@ def _can_merge(old: _Side, live: _Side, conflicts: Conflicts, *, is_own: bool) -
         )
     if any(value.datatype_state for value in old.shown + live.shown):
         return False
-    if is_own and old.written_ms <= live.written_ms:  # it may have been deleted in between
+    # The dumped value is not the newer one, so it may have been deleted before the live write.
+    if is_own and old.written_ms <= live.written_ms:
         return False
-    # A value that was reissued from an earlier dump is the only write of its actor.
+    # Without siblings, merge only if each live write that the dump has not seen has counter 1. That
+    # marks a value reissued from an earlier dump, which is the only write of its actor.
     unseen = [at for one, at in live.seen.items() if at > old.seen.get(one, 0)]
     return conflicts is Conflicts.SIBLINGS or (is_own and bool(common) and {*unseen} == {1})
 

@@ -1,4 +1,4 @@
-"""Validates the states of a dump, and restores the usual ones without decoding them."""
+"""Validates the states in a dump, and restores simple ones without decoding them."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -49,7 +49,7 @@ class DumpedState(NamedTuple):
 
     @property
     def is_datatype(self) -> bool:
-        """Whether it has no plain object."""
+        """Whether every value of the state is a data type or a tombstone."""
         values = values_of(decode_siblings(self.encoded))
         return all(value.datatype_state or value.deleted for value in values)
 
@@ -165,7 +165,11 @@ def _check_state(encoded: bytes, level: int) -> None:
 
 
 def _check_compression(values: Sequence[Encoded], level: int) -> None:
-    """The header of a dump has too low a level if its cluster was upgraded meanwhile."""
+    """Refuse compressed values below the feature level that introduces them.
+
+    The level in a dump's header does not rule them out: its cluster may have been upgraded during
+    the dump.
+    """
     if level < Feature.COMPRESSION.level and any(original_bytes(v) > len(v) for v in values):
         raise CodecError("a compressed value needs level 5 (`dynamo cluster upgrade`)")
 

@@ -20,11 +20,13 @@ OBSTACLE_CHARS_MAX: Final = 200
 
 
 class ChunkProgress(NamedTuple):
-    """What one node has of large collections (`node/extensions/chunks/ahead_of_moves.py`).
+    """One node's progress in copying the chunks of large collections before a partition moves.
+
+    See `node/extensions/chunks/ahead_of_moves.py`.
 
     Attributes:
         held: the partitions in which it has chunks.
-        sent: the queued ones among them whose new replicas have the chunks too.
+        sent: those of `held` that are queued to move, and whose new replicas have the chunks too.
     """
 
     held: Annotated[frozenset[int], COUNTED] = frozenset()
@@ -36,15 +38,16 @@ NO_CHUNKS: Final = ChunkProgress()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MoveProgress:
-    """One node's report on its part in a move.
+    """One node's report on its part in moving partitions.
 
     Attributes:
         epoch: the epoch of the placement that it uses; 0 if it has none.
         seat: the placement entry that it would get as a new member.
-        awaits_level: its settings need a higher level of the cluster. Until then `seat` lacks them.
+        awaits_level: its settings need a higher feature level. Until then `seat` lacks them.
         born_ms: when its cluster was founded; None if it has no placement.
         copied: the moving partitions that it has fully copied from their old replicas.
-        chunks: its part in moves of large collections. Releases up to 0.4.0 ignore it.
+        chunks: its progress in copying the chunks of large collections. Releases up to 0.4.0 ignore
+            it.
         copy_s: the time that it takes for one copy; 0.0 if it has not made any.
         copy_bytes_per_s: its pace in its last large move; 0 if there was none. Release 0.1.0
             ignores it.

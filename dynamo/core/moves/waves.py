@@ -1,4 +1,4 @@
-"""Splits a large move into waves, so that few partitions are *joint*: on two replica sets.
+"""Splits a rebalancing into waves, so that few partitions are *joint*: on two replica sets.
 
 A joint partition costs its requests a further replica and a second quorum, however slowly it is
 copied. Its deleted keys are not collected, and a new replica that is down causes hints. So a
@@ -6,7 +6,7 @@ partition is joint only while it is being copied, or will be soon. The others ar
 new replicas are decided, but the old ones serve alone.
 
 A partition with large collections also stays queued until its new replicas have their chunks, since
-they could acknowledge no write of these keys before.
+until then they could not acknowledge writes of these keys.
 """
 
 from collections import Counter
@@ -35,7 +35,7 @@ next epoch.
 
 
 def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
-    """Queue the moves in `after` that do not fit into the current wave, or wait for chunks.
+    """Queue the partition moves in `after` that exceed the current wave or must wait for chunks.
 
     Partitions that cannot be copied now have a wave of their own, and hold up no others.
 
@@ -80,13 +80,14 @@ def _can_finish_move(
 
 
 def _awaits_chunks(after: Placement, partition: int, survey: Survey) -> bool:
-    """Whether new replicas may lack chunks of a partition's large collections, and it can wait."""
+    """Whether a partition's move should wait until its new replicas have its chunks."""
     before, told = survey.placement, survey.progress_by_node
     old, new = after.replicas[partition], after.targets[partition]
     if partition in after.resizing or before.joint.get(partition) == new:
         return False
-    # Replace a dead node at once if waiting would save no write: the live replicas are a majority
-    # of the new set too, or not even of the old one.
+    # Replace a dead node at once if waiting would not keep any write from failing. That is so if
+    # the live replicas are a majority of the new set too, or are not even a majority of the old
+    # set.
     live = sources_of(after, partition)
     if len(live) < len(old) and (
         len(live) < majority(len(old)) or len({*live} & {*new}) >= majority(len(new))

@@ -123,9 +123,9 @@ class RegionFacts:
     Attributes:
         received_ms: per region, the time before which all its acknowledged writes have arrived
             here.
-        levels: the level at which each region has last answered this process.
+        levels: per region, its feature level when it last answered this process.
         clock_ahead_ms: per region, a lower bound on how far its clock is ahead; negative if behind.
-        fenced: the prefixes that serve no client, with the reasons (`fences.py`).
+        fenced: the key prefixes for which clients are refused, with the reasons (`fences.py`).
     """
 
     def __init__(self) -> None:

@@ -1,12 +1,13 @@
-"""Fences: a cluster that knows it has lost its link for good does not serve its shared buckets.
+"""Fences: a cluster that is cut off from other regions for good does not serve shared buckets.
 
 restored   A backup or clone is no region (`node/membership/copies.py`). Each bucket that its
            original shared is fenced, until an operator unshares it.
 refused    Another region has removed this one, or has found it on old disks. A share with that
            region is fenced while none of its regions answers, until that region is removed here.
 
-Its writes would never cross, and its reads may show what the others have deleted. A dump still
-works. Release 0.4.0 refuses only writes, and 0.3.0 stores these facts and ignores them.
+Writes to such a bucket would never reach the other regions, and reads may show what those regions
+have deleted. A dump still works. Release 0.4.0 refuses only writes, and 0.3.0 stores these facts
+and ignores them.
 """
 
 from collections.abc import Set
@@ -51,7 +52,7 @@ class Fences:
 
     @property
     def restored(self) -> dict[bytes, str]:
-        """The key prefixes that refuse clients since the cluster's restore, with the reasons."""
+        """The key prefixes fenced because this cluster is a backup or clone, with the reasons."""
         return {
             name.removeprefix(_RESTORED): fence.reason
             for name, fence in sorted(self._fences.items())
@@ -63,7 +64,7 @@ class Fences:
         return self._fences.get(_REFUSED + region.encode(), Fence()).reason
 
     def reasons(self, region_config: RegionConfig, answering: Set[RegionId]) -> dict[bytes, str]:
-        """The key prefixes that refuse clients, each with its error message."""
+        """All fenced key prefixes, each with the error message for its clients."""
         found = self.restored
         for share in region_config.shares.values():
             others = region_config.others(share)
@@ -78,7 +79,7 @@ class Fences:
         return found
 
     def after_restore(self, original: RegionConfig) -> list[Fact]:
-        """The facts that fence, in a backup or clone, the buckets its original shared."""
+        """The facts with which a backup or clone fences the buckets that its original shared."""
         facts = []
         for share in original.shares.values():
             if others := ", ".join(map(original.name_of, original.others(share))):

@@ -1,4 +1,4 @@
-"""Dots and vector clocks by the names of nodes (`core/actors.py`)."""
+"""Shows dots and vector clocks with node names in place of actor ids (`core/actors.py`)."""
 
 from collections import Counter
 from collections.abc import Collection, Sequence
@@ -14,7 +14,7 @@ from dynamo.core.reports.fields import Digest
 from dynamo.core.siblings import Context
 
 _TRIALS_MAX: Final = 20_000
-"""Pairs of actor and member that are tried for one clock, which takes about 50 ms."""
+"""The most (actor, member) pairs whose checksum is tested for one clock; about 50 ms of work."""
 
 
 class NamedDot(Struct, frozen=True, kw_only=True):
@@ -39,24 +39,24 @@ class NamedDot(Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Origins:
-    """Where actors can come from: a cluster's members, also removed ones, and other regions."""
+    """The possible owners of actors: a cluster's members, also removed ones, and other regions."""
 
     cluster: str
     members: Sequence[NodeId]
     regions: RegionConfig
 
     def node_of(self, actor: Actor) -> NodeId | None:
-        """The member whose checksum an actor has, if there is exactly one."""
+        """The member whose checksum matches the actor; None unless exactly one member matches."""
         found = [
             node
-            for region in {"", self.regions.me}  # "" for the time before it was a region
+            for region in {"", self.regions.me}  # "" for actors from before it was a region
             for node in self.members
             if actor_of_node(actor, f"{self.cluster}/{node}", region) == actor
         ]
         return found[0] if len(found) == 1 else None
 
     def region_of(self, actor: Actor) -> str:
-        """The name of the other region whose checksum an actor has, or ""."""
+        """The name of the other region whose checksum matches the actor, or ""."""
         for identity, region in self.regions.regions.items():
             if actor_of_region(actor, identity) == actor:
                 return region.card.name
@@ -64,7 +64,7 @@ class Origins:
 
 
 class ActorNames:
-    """Names the actors of one key, each differently."""
+    """Gives each actor of one key a readable name that is unique within that key."""
 
     def __init__(self, actors: Collection[Actor], origins: Origins) -> None:
         tried = sorted(actors)[: _TRIALS_MAX // max(len(origins.members), 1)]
@@ -74,7 +74,7 @@ class ActorNames:
         self._actors_by_start = Counter(actor[:2] for actor in actors)
 
     def dot(self, dot: Dot) -> NamedDot:
-        """A dot of one of the actors."""
+        """The dot with the name of its actor, which must be one of this key's actors."""
         actor, node = dot.actor, self._nodes.get(dot.actor)
         name = node or self._origins.region_of(actor)
         if node is None or self._actors_by_node[node] > 1:
@@ -82,5 +82,5 @@ class ActorNames:
         return NamedDot(name=name, node=node, actor=actor.hex(), counter=dot.counter)
 
     def clock(self, seen: Context) -> list[NamedDot]:
-        """A vector clock, sorted by name."""
+        """The entries of a vector clock as named dots, sorted by name."""
         return sorted((self.dot(Dot(*entry)) for entry in seen.items()), key=lambda dot: dot.name)

@@ -1,4 +1,4 @@
-"""What one node believes about the others, and which changes it has learned lately."""
+"""The gossip report: which members a node sees as up, and which changes it learned lately."""
 
 from collections.abc import Sequence
 from hashlib import blake2b
@@ -26,7 +26,7 @@ _KINDS: Final = {
     facts.GENERATION: "a bucket was flushed",
     facts.PLACEMENT: "the ring changed",
     facts.REGIONS: "the state of the regions changed",
-    facts.USER: "a user changed",  # observers may not list the users
+    facts.USER: "a user changed",  # no name, since readers of this report may not list users
 }
 
 
@@ -76,7 +76,7 @@ class Gossip(Struct, frozen=True, kw_only=True):
 
 
 def change_id(fact: facts.Fact) -> str:
-    """A hash of a fact."""
+    """The id of a change in the report: a hash of its fact, equal on all nodes."""
     return blake2b(facts.encode_fact(fact), digest_size=8).hexdigest()
 
 

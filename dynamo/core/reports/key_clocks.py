@@ -37,7 +37,7 @@ class KeyClocks(Struct, frozen=True, kw_only=True):
 def named_state(
     state: Siblings, conflicts: Conflicts, origins: Origins, now_ms: int
 ) -> tuple[list[Sibling], list[Sibling], list[NamedDot]]:
-    """The `siblings`, `hidden` and `clock` of a state. Large values are truncated."""
+    """The fields `siblings`, `hidden` and `clock` of `KeyClocks`. Large values are truncated."""
     names = ActorNames(state.entries, origins)
     visible = {dot for dot, _ in visible_values(state, conflicts)}
     stored = excerpt_of(encode_siblings(state), now_ms).siblings()

@@ -69,13 +69,13 @@ def fewest_placed(
 def buckets_in_use(
     registry: PropertyRegistry, vitals: Iterable[Vitals | None]
 ) -> dict[Bucket, Properties]:
-    """The types and buckets that the verdict is about; the built-in type only if it is used."""
+    """The bucket types and buckets that the health verdict covers; the Redis type only if used."""
     found, redis = registry.in_use(), Bucket(REDIS_TYPE, b"")
     said = {one.has_redis_use for one in vitals if one}
     if said == {False} and registry.is_built_in(REDIS_TYPE):
         return {bucket: one for bucket, one in found.items() if bucket.bucket_type != REDIS_TYPE}
     if True in said and (properties := registry.of(redis)):
-        found[redis] = properties  # also if this node has no Redis port
+        found[redis] = properties  # even if this node itself has no Redis port
     return found
 
 

@@ -20,7 +20,7 @@ from dynamo.core.reports.wording import list_nodes
 _Quorum = ReadQuorum | WriteQuorum
 
 _Failing = dict[tuple[str, Quorums], bool]
-"""The "reads" and "writes" that fail, and whether they do for all keys."""
+"""For each failing kind of request ("reads" or "writes", and quorums): whether all keys fail."""
 
 _STAND_IN_STATES: Final = ("joining", "receiving", "member")
 """The states of nodes that can stand in."""
@@ -128,7 +128,7 @@ class QuorumOutlook:
 
     Attributes:
         now: the requests that fail now; empty if none does.
-        after_a_failure: the same if one more machine fails.
+        after_a_failure: the requests that would fail if one more machine failed.
         working: the requests that work although others fail now; empty if none does.
     """
 

@@ -110,7 +110,10 @@ def _cause(seen: Evidence, n: int) -> tuple[str, str]:
 
 
 def _bring_back(seen: Evidence) -> str:
-    """No node can tell a peer that has stopped from one that is cut off."""
+    """The advice for unreachable nodes. It covers both a stopped node and a network failure.
+
+    No node can distinguish the two cases.
+    """
     away = seen.as_machines(seen.away)
     return (
         f"Check whether {subject_and_verb(away, 'runs', 'run')}. If so, repair the network; if not,"

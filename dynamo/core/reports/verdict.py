@@ -91,7 +91,8 @@ def judge(situation: Situation) -> Verdict:
     ]
     findings.sort(key=lambda finding: list(Tone).index(finding.tone))
     first, *also = findings or [replica_rules.healthy_finding(seen)]
-    # A client's mistake never sets the tone, since a rolling restart waits for a good one.
+    # Refused commands are a client's mistake, and never worsen the verdict, since a rolling restart
+    # waits for a good verdict.
     also += node_rules.refused_commands(seen)
     pressing = next((one for one in findings if one.presses), first)
     silent = [one.node for one in situation.nodes if one.vitals is None]

@@ -44,7 +44,7 @@ class Counts(Struct, frozen=True, kw_only=True):
 
     @property
     def refused_commands(self) -> int:
-        """Redis commands that this store lacks, or for which their user has no grant."""
+        """The number of Redis commands refused as unsupported, or because the user had no grant."""
         return self.redis_errors_unsupported + self.redis_errors_noperm
 
     @property

@@ -74,9 +74,9 @@ class AdminRequests:
     async def clocks(
         self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
     ) -> HttpReply:
-        """GET of a key's dots and clock, by a read like any other."""
+        """GET of a key's dots and vector clock, which an ordinary quorum read finds."""
         key, timeout_s = _key(target), wanted.within_s(self._api.config.request_timeout_s)
-        no_members = ByName(None, ())  # a large collection is only counted
+        no_members = ByName(None, ())  # of a large collection, read only the member count
         read = await self._api.objects.get(
             key, wanted.asked, timeout_s, trace, wanted.session, no_members
         )

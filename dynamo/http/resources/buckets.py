@@ -2,7 +2,7 @@
 
 A list is sent whole (`=true`) or as a stream (`=stream`) of JSON objects without separators. Its
 status is always 200; if it fails, the last object has the error. If only stand-ins answered for
-some keys, it has `"primaries":0`.
+some keys, the response has `"primaries":0`.
 """
 
 import json

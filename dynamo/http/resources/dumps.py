@@ -43,7 +43,10 @@ class DumpRequests:
 
 
 async def _restore(api: Api, given: PageGiven) -> object:
-    """The outcome of each key. An earlier release's command gets counts, or fails at a conflict."""
+    """Restore a page, and return the outcome of each key.
+
+    A `dynamo restore` before release 0.5.0 gets counts of the outcomes, or an error for a conflict.
+    """
     outcomes = await api.dumps.restore(given)
     if given.replace is not None:
         return outcomes

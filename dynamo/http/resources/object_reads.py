@@ -120,7 +120,8 @@ class ObjectReads:
     def _read_siblings(
         self, request: HttpRequest, target: PathNames, view: ObjectView
     ) -> HttpReply:
-        # Riak has no JSON form, so a client that accepts one of its forms expects that.
+        # Prefer Riak's formats to JSON: Riak has no JSON form of siblings, so a client that accepts
+        # both expects Riak's.
         form = form_for(request.headers, _TEXT_OR_PARTS) or form_for(request.headers, _JSON)
         if form is None:
             return NOT_ACCEPTABLE

@@ -51,8 +51,8 @@ def resource_state_of(view: ObjectView) -> ResourceState:
         dot, value = view.values[0]
         return ResourceState(True, vtag(dot), value.modified_at_ms)
     newest_ms = max(value.modified_at_ms for _, value in view.values)
-    # The ETag includes the expired count, since expiry changes the answer but not the context.
-    # It is of the unbound context, which is the same at every level.
+    # The ETag includes the count of expired values, since expiry changes the response but not the
+    # context. It uses the context without the key's hash, so an upgrade does not change the ETag.
     tag = siblings_tag(encoded_context_of(view.state) + bytes(view.expired))
     return ResourceState(True, tag, newest_ms)
 

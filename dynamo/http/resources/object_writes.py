@@ -191,7 +191,8 @@ class ObjectWrites:
         deleted = await api.objects.delete(
             key, context, wanted.asked, timeout_s, trace, wanted.session
         )
-        if deleted.was_there or context is not None:  # 404 would claim that the key is absent
+        # With a context the answer is never 404, which would claim that the key is absent.
+        if deleted.was_there or context is not None:
             return DELETED
         return with_stand_in_header(NOT_FOUND, deleted.is_from_stand_ins)
 
@@ -205,7 +206,8 @@ class ObjectWrites:
     ) -> tuple[HttpReply | None, float, bool]:
         """Check a write's conditions.
 
-        Returns the refusal or None, the seconds left, and whether only stand-ins missed the key.
+        Returns the error response or None, the seconds left, and whether the key seems absent
+        although only stand-ins answered.
         """
         key, now_ms = Key(target.bucket_type, target.bucket, target.key), self._api.wall_ms
         by_stand_ins = False
@@ -243,7 +245,7 @@ class ObjectWrites:
 
 
 def _context_for(request: HttpRequest, target: PathNames) -> Context | None:
-    """The context of a write. One of another key adds a warning to the answer."""
+    """The context sent with a write. If it is another key's, the response gets a warning."""
     if VCLOCK not in request.headers:
         return None
     context = context_of(request.headers)

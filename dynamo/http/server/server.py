@@ -29,7 +29,7 @@ class HttpServer:
         Args:
             api: what is served.
             clients: how many may connect.
-            listener: makes the port.
+            listener: creates the listening socket; the simulation replaces it.
         """
         self._port = http_port(api.config)
         self._clients = clients

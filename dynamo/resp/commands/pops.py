@@ -30,7 +30,8 @@ async def _run(
             request, PopClient(waiter, client.memory, TIMEOUT_S, check, client.on_wait)
         )
     except NotReady:
-        if client.is_node_stopping:  # as Redis does; an error would end some workers
+        # Close the connection as a stopping Redis does: some job workers exit on an error.
+        if client.is_node_stopping:
             return hang_up(client)
         raise
     finally:

@@ -133,7 +133,10 @@ async def address(client: RedisClient, words: Words) -> Reply:
 def send_events(
     client: RedisClient, before: Mapping[NodeId, Address], now: Mapping[NodeId, Address]
 ) -> None:
-    """Tell a subscriber which nodes have gone and come, and which to use, even if unchanged."""
+    """Send a subscriber the Sentinel events for the nodes that went down or came up.
+
+    `+switch-master` is always sent, even if the node to use has not changed.
+    """
     send, name = partial(subscriptions.send_event, client), client.api.cluster_name.encode()
     old, new = (_ranked_servers(client, nodes)[: 1 + OTHERS_MAX] for nodes in (before, now))
     old_master = [name, *old[0].host_and_port]

@@ -165,7 +165,7 @@ def unsubscribe(*, is_pattern: bool) -> Runner:
 
 
 def renew_login(client: RedisClient) -> None:
-    """Let a connection's subscriptions depend on the password that it has just given."""
+    """Make a connection's subscriptions depend on the credentials of its latest login."""
     if client.subscriptions and client.credentials:
         client.api.pubsub.renew_login(_recipient(client), client.credentials)
 
@@ -203,7 +203,7 @@ def needs_no_quorum(client: RedisClient) -> bool:
 
 
 def send_event(client: RedisClient, channel: bytes, *words: bytes) -> None:
-    """Send a Sentinel's event, once for each subscription that covers it."""
+    """Send a Sentinel event to the client, once for each of its subscriptions that matches."""
     patterns = (channel, b"[-+]" + channel[1:], b"*")
     for topic in (Topic(channel, False), *(Topic(one, True) for one in patterns)):
         if topic in client.subscriptions:

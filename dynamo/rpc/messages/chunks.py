@@ -1,4 +1,4 @@
-"""The chunks of large collections. None of these messages changes a key."""
+"""Messages that carry the chunks of large collections. None of them changes a key."""
 
 import enum
 
@@ -6,13 +6,13 @@ from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Items, Reply, Req
 
 
 class Pace(enum.IntEnum):
-    """How the pacers limit a copy.
+    """Which rate limit applies to a transfer of data between nodes.
 
     Attributes:
-        NONE: not at all, because a client waits for it.
-        REPAIR: as all background work.
-        MOVE: as a partition that moves.
-        REFILL: with the minimum rate of a copy that restores a lost replica.
+        NONE: no limit, because a client waits for it.
+        REPAIR: the limit of all background work.
+        MOVE: the limit for copying a partition to a new replica.
+        REFILL: like `MOVE`, but with the guaranteed minimum rate for restoring a lost replica.
     """
 
     NONE = 0
@@ -61,7 +61,7 @@ class FillTries(Request[ChunksWanted]):
 
 @reply(213)
 class ChunksHeld(Reply):
-    """Encoded chunks, parents before their children, and the pause before the next request."""
+    """Encoded chunks, parents first, and the pause that the requester makes before asking again."""
 
     chunks: Items[bytes]
     pause_ms: int = 0
@@ -91,7 +91,10 @@ class ReadChunks(Request[ChunksHeld]):
 
 @request(217, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=5)
 class HintHead(Request[Done]):
-    """Stores the head of an acknowledged write as a hint for `target`, without its chunks."""
+    """Stores a large collection's root record, without its chunks, as a hint for `target`.
+
+    It is sent only for a write that a quorum has acknowledged.
+    """
 
     key: bytes
     state: bytes

@@ -31,14 +31,14 @@ class GenerationHeld(Reply):
 
 @request(237, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
 class RegionGeneration(Request[GenerationHeld]):
-    """Has another region store a generation (`Flusher.answer`).
+    """Asks another region to store a bucket generation (`Flusher.answer`).
 
     Attributes:
         origin: the id of the shared bucket.
         key: the encoded bucket.
         number: the number of the bucket generation to store.
-        among: the regions that a flush asks. The receiver refuses if it knows of others. Empty if
-            no flush waits for the answer.
+        among: the regions that the flush is sent to. The receiver refuses if it knows of other
+            regions that share the bucket. Empty if no flush waits for the answer.
     """
 
     origin: bytes

@@ -14,7 +14,7 @@ class Heartbeat(Request[Done]):
 
 @reply(147)
 class Delay(Reply):
-    """A node's round trip to a majority plus the time of its commits (`core/cluster/lag.py`)."""
+    """A node's round-trip time to a majority plus its commit time (`core/cluster/lag.py`)."""
 
     delay_ms: int
 
@@ -141,4 +141,4 @@ class AskRedisAddress(Request[RedisAddress]):
 
 @request(62, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=5)
 class WithdrawRedisAddress(Request[Done]):
-    """The sender is about to stop, and should be named to no Redis client any more."""
+    """Announces that the sender is about to stop, so Redis clients should not be sent to it."""

@@ -1,7 +1,8 @@
-"""Between regions, and within a region on behalf of others (`node/extensions/regions/`).
+"""Messages between regions, and those relayed within a region (`node/extensions/regions/`).
 
 Only the requests that begin with `Region` are answered on the link. They go to any node of the
-other region, its *contact*, which alone needs to know the placement there. `origin` names a share.
+other region, its *contact*, which alone needs to know the placement there. `origin` is the id of a
+shared bucket.
 
 Release 0.3.0 skips the fields that have a default here, and does not send them.
 """
@@ -115,7 +116,7 @@ class Assembled(Reply):
 
 @request(202, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
 class RegionPiece(Request[Assembled]):
-    """A piece of a large state (`regions/sending/pieces.py`). The contact passes it on.
+    """A piece of a large state (`regions/sending/pieces.py`), which the receiving node relays.
 
     Attributes:
         origin: the id of the shared bucket.
@@ -284,7 +285,10 @@ class InnerActors(Reply):
 
 @request(171, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionInner(Request[InnerActors]):
-    """Asks for the actors drawn during the pause that `seal` names (`regions/pauses.py`)."""
+    """Asks for the actors created while a region was paused (`regions/pauses.py`).
+
+    `seal` identifies the pause.
+    """
 
     seal: bytes
 

@@ -1,4 +1,4 @@
-"""The free space of replicas (`node/extensions/space/quorum_space.py`)."""
+"""Messages about the free disk space of replicas (`node/extensions/space/quorum_space.py`)."""
 
 from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Reply, Request, reply, request
 
@@ -9,8 +9,8 @@ class KeySpace(Reply):
 
     Attributes:
         held_bytes: the size of the replica's durable copy.
-        free_bytes: what a write may add; None if the replica frees space as it is needed.
-        spare_bytes: what a removal may add, with a part of the reserve.
+        free_bytes: the bytes that a write may add; None if the replica frees space as it is needed.
+        spare_bytes: the bytes that a removal may add, which may use part of the disk reserve.
         is_short: the replica has less free space than it wants.
     """
 
@@ -22,13 +22,16 @@ class KeySpace(Reply):
 
 @request(230, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=5)
 class ReadSpace(Request[KeySpace]):
-    """Asks how large an encoded key can become."""
+    """Asks a replica how much space it has for `key`, an encoded key."""
 
     key: bytes
 
 
 @request(232, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=5)
 class OpenReserve(Request[Done]):
-    """Announces a removal: for a moment, all writes of this encoded key count as removals."""
+    """Lets the writes of an encoded key use the replica's disk reserve for a short time.
+
+    It is sent before a removal is retried that failed for lack of space.
+    """
 
     key: bytes

@@ -1,4 +1,4 @@
-"""Waiting in blocking pops (`node/extensions/waiting/waiters.py`)."""
+"""Messages for clients that wait in blocking pops (`node/extensions/waiting/waiters.py`)."""
 
 from msgspec import Struct
 

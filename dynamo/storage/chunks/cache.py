@@ -35,7 +35,10 @@ class ChunkCache:
 
     @property
     def is_overfull(self) -> bool:
-        """Whether this turn has added so much that chunks from the disk should bypass the cache."""
+        """Whether the cache is so far above its limit that chunks read from disk should bypass it.
+
+        The cache is trimmed only in the next iteration of the event loop.
+        """
         return self._encoded_bytes > 2 * CACHE_BYTES_MAX
 
     def get(self, chunk_id: ChunkId) -> bytes | None:

@@ -52,10 +52,10 @@ class ChunkBatch:
     """What one commit does to the chunks of a key.
 
     Attributes:
-        roots: the roots of the head that it stores; None if the head does not change.
-        added: the chunks that this head has and the one before had not.
+        roots: the trie roots in the key's new root record (*head*); None if that does not change.
+        added: the chunks that the new head refers to and the previous head did not.
         retired: chunks that may be garbage after the commit, along with their descendants.
-        is_removal: its head may use the reserve.
+        is_removal: the commit is a `RemovalBatch`, and so may use the disk reserve.
     """
 
     roots: Roots | None
@@ -357,7 +357,8 @@ class KeyChunks:
         self._pending.remove(batch)
         if error is not None:
             self.sweep_later()
-            # Pins give way to a removal: without them, its next attempt frees what it replaces.
+            # After a failed removal, unpin all tries, so that its retry can free the chunks it
+            # replaces.
             for roots in [*self.pins] if batch.is_removal else ():
                 self.unpin(roots)
         if not self._pending_heads():

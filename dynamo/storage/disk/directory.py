@@ -35,7 +35,10 @@ from dynamo.storage.disk.migration import move_hints
 log = logging.getLogger(__name__)
 
 FORMAT_OF_LEVEL: Final = {1: 6, 2: 7, 3: 8, 4: 9, 5: 10}
-"""A directory keeps the format of level 1 until an upgrade (`docs/reference/formats.md`)."""
+"""The disk format of each feature level (`docs/reference/formats.md`).
+
+A directory keeps the format of level 1 until the cluster is upgraded.
+"""
 
 FORMAT_VERSION: Final = FORMAT_OF_LEVEL[1]
 """The format of new directories, and what `migrate` makes of older ones."""

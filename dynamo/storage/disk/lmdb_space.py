@@ -32,7 +32,7 @@ _COPIES_BYTES: Final = 2**25
 _MAP_RESERVE_ONE_IN: Final = 16
 _MAP_RESERVE_BYTES_MIN: Final = 2**19
 _MAP_RESERVE_BYTES_MAX: Final = 2**24
-"""Data leaves 1/16 of the map free for deletions, within these limits, and at most a quarter.
+"""The part of LMDB's map kept free for deletions: 1/16, within these limits, at most a quarter.
 
 The reserve file does not help when the map is full. The reserve for placements is additional.
 """
@@ -116,7 +116,10 @@ class LmdbSpace:
 
     @property
     def spare_bytes(self) -> int:
-        """`data_bytes` and up to half of the reserve. On a disk, its file is the other half."""
+        """The bytes that a removal may add: `data_bytes` plus up to half of the reserve.
+
+        If the disk is the limit, and not LMDB's map, the reserve file is the other half.
+        """
         half_bytes = min(self._map_reserve_bytes // 2, reserve.BYTES_MIN)
         return max(self._end_of_data + half_bytes - self.used_bytes, 0)
 

@@ -20,7 +20,7 @@ _READS_MAX: Final = 4096
 
 _SAMPLE_S: Final = 0.05
 _QUIET_SAMPLE_S: Final = 0.5
-"""The length of a sample after a second without a fault, so that an idle node can sleep."""
+"""The sampling interval after a second without a major page fault, so an idle node can sleep."""
 
 _FAULTS_MIN: Final = 4
 """Major faults in one sample that make the store cold.

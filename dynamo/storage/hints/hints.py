@@ -217,7 +217,7 @@ class HintStore(HintReader):
         self._begin_soon()
 
     def growth_bytes(self, target: NodeId, key: bytes, incoming: bytes) -> int:
-        """How many bytes more are held once a state is joined to the hint, if it comes now.
+        """By how many bytes the hints would grow if `incoming` were merged into this hint now.
 
         Raises:
             HintsFull: there is no free space for that.

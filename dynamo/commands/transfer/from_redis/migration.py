@@ -187,7 +187,7 @@ class Migration:
         return ((database, entries(database)) for database in self._sizes)
 
     def _in_chunks(self, held: SourceKey | Unfit) -> SourceKey | Unfit:
-        """Make a large collection of one that was read whole, but does not fit into one value."""
+        """Convert a collection to a chunked one if it was read whole but exceeds the size limit."""
         if isinstance(held, Unfit) or held.large or isinstance(held.value, bytes):
             return held
         fits = redis_values.stored_bytes(held.value) <= self._limits.object_bytes_max

@@ -47,7 +47,7 @@ class CommandRefused(SourceError):
 
 
 def _code_of(error: redis.ResponseError) -> str | None:
-    """The first word of an error reply. redis-py 8.0 reports only the codes that it knows."""
+    """The code of an error reply: its first word. redis-py 8.0 sets only codes that it knows."""
     word = str(error).partition(" ")[0]
     return error.status_code or (word if word.isupper() else None)
 

@@ -77,7 +77,7 @@ class Unfit(NamedTuple):
 
 
 class _Paged(NamedTuple):
-    """A large collection is read in pages of so many members."""
+    """Marks a large collection, which is read in pages. `members` is the size of a page."""
 
     members: int
 
@@ -261,7 +261,8 @@ def _measured(
 ) -> Iterator[tuple[bytes, bytes, int | str | _Paged]]:
     """Each key with its type and approximate size in bytes.
 
-    The size is replaced by a reason if the key cannot be imported, or by the size of its pages.
+    In place of the size there is a reason (`str`) if the key cannot be imported, or `_Paged` if it
+    must be read in pages.
     """
     bytes_max = limits.object_bytes_max
     types = server.ask_all([("TYPE", key) for key in keys], bytes, database)

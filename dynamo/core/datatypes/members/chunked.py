@@ -40,7 +40,8 @@ SCORE_BYTES: Final = 8
 NAMED_MAX: Final = 30_000
 
 _CHANGE_STEPS: Final = 10
-_OPEN_MAX: Final = 128  # `end_name` looks at each open member
+# The most looked-up members that `end_name` scans. With more, it flushes them first.
+_OPEN_MAX: Final = 128
 _CLAIMED, _CONTESTED = b"\0", b"\1"
 _DOUBLE: Final = struct.Struct(">d")
 _SIGN, _ALL_BITS = 2**63, 2**64 - 1
@@ -51,7 +52,7 @@ _decode = msgspec.msgpack.Decoder(ContentNode).decode
 class ChunkedMembers(MutableMapping[bytes, ContentNode]):
     """The mapping of a large collection's members. All but iteration takes logarithmic time.
 
-    A node that was looked up may be changed in place, until `tries` is used.
+    A member's `ContentNode` that was looked up may be changed in place, until `tries` is used.
 
     Without a forest it is an *outline*: it has a length, but lookups raise `ChunksMissing`.
 
@@ -72,7 +73,8 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         self._open: dict[bytes, ContentNode | None] = {}
         # The trie key and stored value of each member that was looked up.
         self._stored: dict[bytes, tuple[bytes, bytes | None]] = {}
-        self._open_at_ends = [0, 0]  # so many of the first and of the last stored members are open
+        # How many of the first, and of the last, stored members are known to be in `_open`.
+        self._open_at_ends = [0, 0]
 
     @property
     def is_outline(self) -> bool:
@@ -94,7 +96,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         return self._tries
 
     def flush(self) -> None:
-        """Make the chunks for all changes so far, and release the members that were looked up."""
+        """Write all changes so far into new chunks, and release the members that were looked up."""
         for _ in self.flush_steps() if self._open else ():
             pass
 
@@ -151,9 +153,10 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
             yield self.name_in(key), decode_member(value)
 
     def end_name(self, *, at_end: bool) -> bytes:
-        """The first or last name of a list that is not empty.
+        """The name of the first element of a non-empty list, or of the last with `at_end`.
 
-        Unlike access by rank, it needs no flush, so a run of pushes and pops makes chunks once.
+        Unlike access by rank, this needs no `flush`, so a series of pushes and pops builds new
+        chunks only once.
         """
         if len(self._open) > _OPEN_MAX:
             self.flush()

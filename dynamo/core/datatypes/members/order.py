@@ -177,7 +177,8 @@ class ChunkedOrder(MemberOrder):
             return (members.key_of(name) for name, _ in some)
 
         base, changed = members, keys(ranks.start, ranks.stop)
-        if 2 * len(ranks) > len(self):  # it is less work to copy the others
+        # If most members are removed, it is less work to copy the remaining ones.
+        if 2 * len(ranks) > len(self):
             base = ChunkedMembers(members.kind, Tries(origin=members.tries.origin), self._forest)
             changed = chain(keys(0, ranks.start), keys(ranks.stop, len(self)))
         return rewritten(Rewrite(("span", low, high), rule, [members], base, changed, None))

@@ -83,7 +83,10 @@ def run_rewrite(
 
 
 def without_names(members: ChunkedMembers, names: Set[bytes]) -> ChunkedMembers:
-    """The members without those that an update has drawn by its dot. Raises as `rewritten` does."""
+    """A copy of `members` without `names`. Raises what `rewritten` raises.
+
+    `names` must be determined by the update's dot, so that a paused update can resume the work.
+    """
 
     def rule(name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         return None if name in names else nodes[0]

@@ -1,7 +1,8 @@
 """Finds the elements of a list that equal a text.
 
-A long search pauses (`core/chunks/forest.py`). The forest remembers which chunks have no match
-below them, so the repeated request reads only small ones that have one, or have changed meanwhile.
+A long search pauses (`core/chunks/forest.py`). The `Forest` remembers which subtrees have no match.
+So the retried request rereads only small chunks that contain a match, and chunks that have changed
+meanwhile.
 """
 
 from collections.abc import Iterator

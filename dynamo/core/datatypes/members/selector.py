@@ -70,7 +70,8 @@ class Selector:
         else:
             for at, member in enumerate(self._rest()):
                 forest = children.forest
-                if pauses and at and forest.is_slice_over:  # one member alone can fill a slice
+                # Never pause before the first member: loading it alone can use up a slice.
+                if pauses and at and forest.is_slice_over:
                     return False
                 self._taken += 1
                 if member is not None:

@@ -115,7 +115,10 @@ def share_an_entry(one: ContentNode, other: ContentNode) -> bool:
 
 
 def may_keep_a_member(rule: MemberRule, one: ContentNode, other: ContentNode) -> bool:
-    """Whether `rule` keeps a member of `one`, given its copy in `other`; True without chunks."""
+    """Whether `rule` keeps any member of `one`, given the member of that name in `other`.
+
+    Returns True if the chunks of either collection are not available.
+    """
     if is_outline(one) or is_outline(other):
         return True
     ours, theirs = inputs = as_inputs([one, other])

@@ -185,7 +185,8 @@ class LoggedStore:
             return None
         reserve.release(self._path)
         try:
-            for _ in range(2):  # LMDB reuses a freed page only after further transactions
+            # Two empty transactions, since LMDB reuses a freed page only after further ones.
+            for _ in range(2):
                 self._store.write({}, self._store.position)
             self._store.write(changes)
         except NoRoom as error:
