@@ -49,13 +49,15 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
     from chaos.cli import main
     from dynamo.client.mistakes import StandInWarning
 
-    warnings.simplefilter("ignore", StandInWarning)  # the lab cuts primaries off on purpose
+    # The lab makes primaries unreachable on purpose.
+    warnings.simplefilter("ignore", StandInWarning)
     main(arguments, prog_name=prog_name)
 
 
 @click.command(
     add_help_option=False,
-    context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},  # keeps --
+    # Passes `--` on to the subcommand.
+    context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
 )
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def chaos(arguments: tuple[str, ...]) -> None:

@@ -258,7 +258,8 @@ def ring(out: Path) -> None:
 
     It starts no cluster, and writes the picture ring.png.
     """
-    from chaos.report.rebalancing import rebalancing  # --simulated works without matplotlib
+    # Imported late, so that --simulated works without matplotlib.
+    from chaos.report.rebalancing import rebalancing
     from chaos.report.svg import png_of
 
     chart, tables = rebalancing()

@@ -1,4 +1,4 @@
-"""The commands of `dynamo chaos` that need no extra: `exec` and `new`."""
+"""The commands `dynamo chaos exec` and `new`, which work without the lab's optional packages."""
 
 import asyncio
 import random
@@ -20,7 +20,7 @@ from dynamo.local.cluster_directory import NODES_DEFAULT
 
 _SEED_MAX: Final = 10**6
 
-# As `env` and `docker run` have them, so that they differ from the command's usual ones.
+# The same exit codes as `env` and `docker run` use, which the user's command is unlikely to return.
 _CANNOT_WORK, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 
 

@@ -1,6 +1,6 @@
 """The pytest plugin, which pytest loads in every project that has this package installed.
 
-So it imports nothing of the package until a test uses one of its fixtures.
+To keep that cheap, it imports nothing else of the package until a test uses one of its fixtures.
 """
 
 from collections.abc import Generator
@@ -16,7 +16,7 @@ _TEST: Final["pytest.StashKey[SimulatedTest]"] = pytest.StashKey()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """The options of the search."""
+    """Add the command-line options of the fault search."""
 
     def positive_number(text: str) -> int:
         return whole_number(text) or int("")
@@ -32,7 +32,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Declare the marker."""
+    """Register the marker `dynamo_faults`."""
     config.addinivalue_line(
         "markers",
         "dynamo_faults(seeds=20, nodes=5, faults=[VERB, ...], timeout_s=600): how a test with the"
@@ -60,7 +60,7 @@ def dynamo_simulation() -> object:
 def pytest_fixture_setup(
     fixturedef: "pytest.FixtureDef[Any]", request: pytest.FixtureRequest
 ) -> Generator[None, object, object]:
-    """Leave the fixtures of a simulated test to its runs."""
+    """Defer the fixtures of a simulated test, so that each run of the test sets them up again."""
     if fixturedef.scope != "function" or _SIMULATION not in request.fixturenames:
         return (yield)
     from chaos.fixtures.simulation import deferred
@@ -71,7 +71,7 @@ def pytest_fixture_setup(
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
-    """Note a simulated test before another plugin wraps its function."""
+    """Save the function of a simulated test before another plugin wraps it."""
     __tracebackhide__ = True
     if isinstance(item, pytest.Function) and _SIMULATION in item.fixturenames:
         from chaos.fixtures.simulation import SimulatedTest
@@ -96,7 +96,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 def pytest_runtest_makereport(
     item: pytest.Item,
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add what the search found to the test's report, which xdist sends on."""
+    """Attach the search's result to the test report, so that it also reaches xdist's controller."""
     report = yield
     if report.when == "call" and (test := item.stash.get(_TEST, None)):
         del item.stash[_TEST]
@@ -108,7 +108,7 @@ def pytest_runtest_makereport(
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:  # noqa: ANN401  no type in pytest 8.3
-    """Say how much each search that passed has shown."""
+    """Print, for each simulated test that passed, how many seeds and requests met faults."""
     lines = [
         f"{report.nodeid}: {summary}"
         for report in terminalreporter.stats.get("passed", ())

@@ -553,7 +553,7 @@ def _to_read(mode: Mode) -> ReadOptions:
 
 
 def _to_write(mode: Mode) -> PutOptions:
-    # Without `dw` the bucket's own holds, a quorum however small `w` is.
+    # Without `dw`, the bucket's default applies, which is a quorum even if `w` is smaller.
     return {"w": mode.w, "dw": mode.w, "pw": mode.pw or None, "sloppy_quorum": mode.sloppy}
 
 

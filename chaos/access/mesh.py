@@ -78,7 +78,7 @@ class Mesh:
         routes: Mapping[Link, Route] | None = None,
         avoid: Collection[int] = (),
     ) -> None:
-        """Nothing starts yet. `nodes` includes those that join later; `clock_s` dates faults.
+        """Nothing starts yet. `nodes` includes later joiners; `clock_s` times the faults.
 
         No proxy takes a port of `nodes`, or one of `avoid`.
 

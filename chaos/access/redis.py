@@ -14,7 +14,7 @@ from chaos.host.packages import has_redis
 from dynamo.core.ids import Address
 from dynamo.credentials import NO_LOGIN, CredentialOptions, find_credentials, read_login
 
-if has_redis():  # without it, a simulated run can still have clients of the HTTP API
+if has_redis():  # without redis-py, a simulated run can still have HTTP clients
     from redis.asyncio.connection import ConnectionPool
     from redis.exceptions import RedisError, ResponseError
 

@@ -1,4 +1,4 @@
-"""Connections to one database of one server, from redis-py."""
+"""Creates a redis-py connection pool for one database of one server."""
 
 from collections.abc import Mapping
 from ssl import SSLContext
@@ -12,7 +12,7 @@ from dynamo.core.ids import Address
 def pool_to(
     address: Address, database: int, tls: SSLContext | None, login: tuple[str, str]
 ) -> ConnectionPool:
-    """Its connections have no timeout of their own, and decode replies."""
+    """Create a pool whose connections have no socket timeout, and decode replies to `str`."""
     return ConnectionPool(
         host=address.host,
         port=address.port,

@@ -1,1 +1,1 @@
-"""A cluster of real nodes that is broken and repaired one verb at a time."""
+"""A cluster of real node processes, in which faults are injected and healed one at a time."""

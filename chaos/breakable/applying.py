@@ -1,4 +1,4 @@
-"""Brings real processes and links in line with the faults in force."""
+"""Applies the active faults to real node processes and to their Toxiproxy links."""
 
 from dataclasses import replace
 
@@ -12,13 +12,13 @@ from dynamo.local.node_process import NodeProcess, ProcessState
 
 
 async def set_process(node: NodeProcess, faults: InForce) -> None:
-    """Kill, start, pause or resume a node, with its clock, as the faults have it."""
+    """Kill, start, pause or resume a node, and set its clock offset, to match the active faults."""
     clock = faults.on_nodes("clock").get(node.name)
     offset_s = float(clock.offset_s if clock else 0)
     is_killed = node.name in faults.on_nodes("kill")
     if is_killed:
         await node.kill()
-    if offset_s != node.config.clock_offset_s:  # a node reads it only when it starts
+    if offset_s != node.config.clock_offset_s:  # a node reads the offset only when it starts
         await node.stop()
         node.reconfigure(lambda config: replace(config, clock_offset_s=offset_s))
     if is_killed:
@@ -34,7 +34,7 @@ async def set_process(node: NodeProcess, faults: InForce) -> None:
 
 
 async def set_links(mesh: Mesh | None, faults: InForce) -> None:
-    """Give every link the state that the faults have for it."""
+    """Configure the proxy of every link to match the active faults."""
     if mesh is None:
         return
     toxics: dict[Link, list[Toxic]] = {}

@@ -30,13 +30,18 @@ _Work = Callable[[ClusterControl], Coroutine[None, None, str]]
 
 
 class Change:
-    """What a verb returns. `await` and `str` wait for the nodes, and say what the change means."""
+    """The result of a fault or repair method, such as `split` or `heal`.
+
+    `await` and `str` wait until the nodes have noticed the change, and return a line on its
+    effects.
+    """
 
     def __init__(self, noticed: Future[str]) -> None:
         self._noticed = noticed
 
     def __await__(self) -> Generator[Any, None, str]:
-        # A verb that is stopped halfway would leave links and processes in an unknown state.
+        # Shielded: a change that is cancelled halfway would leave links and processes in an unknown
+        # state.
         return asyncio.shield(asyncio.wrap_future(self._noticed)).__await__()
 
     def __str__(self) -> str:
@@ -44,7 +49,7 @@ class Change:
 
 
 class Fault(Change):
-    """A fault in force. With `with` or `async with`, it ends with the block."""
+    """An active fault. Used in `with` or `async with`, it ends when the block exits."""
 
     def __init__(self, noticed: Future[str], undo: Callable[[], Future[str]]) -> None:
         super().__init__(noticed)
@@ -80,12 +85,12 @@ class Fault(Change):
 class BreakableCluster(FaultCalls[Fault]):
     """The nodes n1, n2, ... behind Toxiproxy, which run inside `with` or `async with`.
 
-    A group of nodes is one text, such as "n1,n2". Faults add up. A verb returns when the nodes have
-    noticed its change. Inside an event loop it returns when the change is made, and `await` or
-    `async with` waits for the nodes.
+    A group of nodes is one string, such as "n1,n2". Several faults can be active at once. A fault
+    or repair method returns when the nodes have noticed its change. Inside an event loop it returns
+    when the change is made, and `await` or `async with` waits for the nodes.
 
-    Verbs raise `SettingError` or `ServerMissing` if they changed nothing, and `ClusterError` if the
-    nodes have not followed in time.
+    These methods raise `SettingError` or `ServerMissing` if they changed nothing, and
+    `ClusterError` if the nodes have not noticed the change in time.
     """
 
     def __init__(self, nodes: int = NODES_DEFAULT, *, data_dir: Path | str | None = None) -> None:
@@ -142,13 +147,16 @@ class BreakableCluster(FaultCalls[Fault]):
         return SyncClient(self._control.urls(*nodes), **NO_LOGIN)
 
     def fault(self, words: FaultSpec | str) -> Fault:
-        """Begin a fault that is given in words, such as "split n1,n2 n3,n4,n5"."""
+        """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
         fault, key = FaultSpec.parse(str(words)), object()
         noticed = self._change(lambda control: control.make(fault, key))
         return Fault(noticed, lambda: self._submit(lambda control: control.undo(key)))
 
     def heal(self, source: str = "", target: str = "") -> Change:
-        """End the faults between two groups, of one, or all. It starts and resumes no node."""
+        """End the faults between `source` and `target`, all faults of `source`, or by default all.
+
+        Killed and paused nodes stay so until `start`.
+        """
         return Change(self._change(lambda control: control.heal(source, target)))
 
     def start(self, nodes: str = "") -> Change:
@@ -223,7 +231,7 @@ class BreakableCluster(FaultCalls[Fault]):
 
         thread = threading.Thread(target=run_thread, name="BreakableCluster", daemon=True)
         thread.start()
-        stack.callback(thread.join)  # every step of the stop has a deadline
+        stack.callback(thread.join)  # cannot hang: every shutdown step has a deadline
         stack.callback(stopping.set_result, None)
         return started
 

@@ -5,9 +5,9 @@
         ...
         print(await control.heal())
 
-A verb states how things should be, so it can be repeated. It returns once every node's failure
-detector agrees, with a line that says what that means. A client is on the side of the node that it
-asks.
+A *verb* is an operation such as `split`, `kill` or `heal`. It sets a desired state, so it is
+idempotent. It returns once every node's failure detector agrees, with a line that describes the
+effect on clients. In a split, a client is on the same side as the node that it sends to.
 """
 
 import asyncio
@@ -41,18 +41,18 @@ _TURN_S_MAX: Final = 60.0
 _HISTORY_MAX: Final = 50
 
 ON_CHANGE: Final = ContextVar[Callable[[], object]]("on_change", default=lambda: None)
-"""Called when a verb has made its change, and only waits for the nodes to follow."""
+"""A callback that runs once a fault or repair is applied, before the nodes have noticed it."""
 
 
 class ClusterControl:
     """The nodes n1, n2, ..., which run inside `async with`.
 
-    Verbs take a group of nodes as one text, such as "n1,n2", and run one at a time. They raise
-    `SettingError` or `ServerMissing` if they changed nothing, and `ClusterError` if the nodes have
-    not followed a change in time.
+    The fault and repair methods take a group of nodes as one string, such as "n1,n2", and run one
+    at a time. They raise `SettingError` or `ServerMissing` if they changed nothing, and
+    `ClusterError` if the nodes have not noticed a change in time.
 
     Attributes:
-        history: the last verbs, each as a command of the shell and its line.
+        history: the latest operations, each as its shell command and its result line.
     """
 
     def __init__(
@@ -68,12 +68,12 @@ class ClusterControl:
         """Describe the cluster. Starts nothing yet.
 
         Args:
-            data_dir: holds the settings, logs and data; an earlier cluster in it continues.
+            data_dir: holds the settings, logs and data; an existing cluster there is reused.
             nodes: by default as many as `data_dir` has, 5 if it is new.
             base_port: the HTTP port of n1; by default a free one.
             fresh: delete an earlier cluster in `data_dir`.
-            for_tests: see `wired`.
-            say: takes the progress of the start, and the line of each verb.
+            for_tests: also put proxies between clients and nodes, and allow `reset`.
+            say: called with startup progress, and with the result line of each operation.
         """
         self.data_dir = data_dir
         self.base_port = base_port or free_base_port((nodes or NODES_DEFAULT) + ADDED_MAX)
@@ -103,7 +103,7 @@ class ClusterControl:
 
     @property
     def nodes(self) -> Mapping[str, NodeProcess]:
-        """The processes by name, without those that have left."""
+        """The node processes by name, without the nodes that have left the cluster."""
         return {node.name: node for node in self._local.nodes.values()}
 
     def url(self, node: str) -> str:
@@ -131,7 +131,7 @@ class ClusterControl:
         return f"{HOST}:{node.config.http_port if client == 'http' else node.config.redis_port}"
 
     def show(self) -> Situation:
-        """What is broken now."""
+        """The current state of each node, and the active faults."""
         delays = sorted(self._faults.on_ways("delay").items())
         return Situation(
             nodes={name: ShownNode(node.url, node.state) for name, node in self.nodes.items()},
@@ -147,7 +147,7 @@ class ClusterControl:
         )
 
     async def describe(self) -> str:
-        """What is broken now and what that means, in a line."""
+        """One line that lists the active faults, and says where quorums can still be reached."""
         await self._require_proxies()
         situation = self.show()
         faults = "; ".join(situation.faults()) or "All nodes reach each other"
@@ -158,7 +158,7 @@ class ClusterControl:
     # -- faults ----------------------------------------------------------------------------------
 
     async def make(self, fault: FaultSpec, key: object = None) -> str:
-        """Begin a fault. See `InForce.begin` for the `key`."""
+        """Begin a fault, which `undo(key)` ends. Without a key, it replaces faults of its kind."""
         async with self._turn():
             self._require_possible(fault.among(self.nodes))
             self._faults.begin(key, fault, self.nodes)
@@ -166,14 +166,14 @@ class ClusterControl:
             return self._record(str(fault), await self._noticed())
 
     async def undo(self, key: object) -> str:
-        """End one fault, and wait for the hints."""
+        """End the fault that was begun with `key`, and wait for hinted handoff."""
         async with self._turn():
             return await self._repaired(self._faults.undo(key))
 
     async def heal(self, source: str = "", target: str = "") -> str:
-        """End the faults between two groups, of one, or all, and wait for the hints.
+        """End the faults between `source` and `target`, all faults of `source`, or by default all.
 
-        Killed and paused nodes stay so until `start`.
+        Waits for hinted handoff. Killed and paused nodes stay so until `start`.
         """
         async with self._turn():
             skewed = self._faults.on_nodes("clock")
@@ -181,7 +181,7 @@ class ClusterControl:
             return self._record(f"heal {source} {target}", await self._repaired(skewed))
 
     async def start(self, nodes: str = "") -> str:
-        """Restart or resume these nodes, or all, and wait for the hints."""
+        """Restart or resume these nodes (by default all), and wait for hinted handoff."""
         async with self._turn():
             names = [node.name for node in self._named(nodes or ",".join(self.nodes))]
             self._faults.end(STOPS, names)
@@ -196,7 +196,7 @@ class ClusterControl:
             return said
 
     async def reset(self) -> str:
-        """Return a cluster for tests to how it began: healed, empty, and with its first members."""
+        """Reset a test cluster to its initial state: no faults, no data, the original members."""
         assert self._for_tests
         async with self._turn(asks_nodes=False):
             self._faults, self._added = InForce(), 0
@@ -218,7 +218,7 @@ class ClusterControl:
             raise SettingError(f"{down[0]} does not run, so it cannot pause; start it first")
 
     async def _follow(self, names: Collection[str]) -> None:
-        """Bring all links, and the processes of these nodes, in line with the faults."""
+        """Apply the active faults to all links, and to the processes of the named nodes."""
         nodes = [node for name, node in self.nodes.items() if name in names]
         changes = (set_process(node, self._faults) for node in nodes)
         failures = await asyncio.gather(*changes, return_exceptions=True)
@@ -294,7 +294,7 @@ class ClusterControl:
             raise SettingError("earlier verbs are still under way; try again after them") from None
         try:
             await self._require_proxies()
-            if asks_nodes:  # commands such as `dynamo remove` change the members too
+            if asks_nodes:  # `dynamo remove` may have changed the members meanwhile
                 await self._local.drop(await ask_removed(self._serving))
             yield
         finally:
@@ -323,7 +323,10 @@ class ClusterControl:
         return await self.describe()
 
     async def _repaired(self, names: Collection[str]) -> str:
-        """`_follow`, and wait for the hints that can travel. Says what became of them."""
+        """Apply the remaining faults, and wait until all deliverable hints are delivered.
+
+        Returns a line on the faults, the hints and, if no split remains, the keys in conflict.
+        """
 
         async def why_undelivered() -> str:
             for holder, target in await observations.hints_held(self._serving):

@@ -30,7 +30,10 @@ _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 
 class Turn(NamedTuple):
-    """A calm, and then a fault that lasts so long once the nodes have noticed it."""
+    """One step of the fault schedule: `calm_s` without a fault, and then a fault.
+
+    `lasts_s` counts from when the nodes have noticed the fault.
+    """
 
     calm_s: float
     fault: FaultSpec
@@ -38,7 +41,7 @@ class Turn(NamedTuple):
 
 
 def turns(seed: int, nodes: Sequence[str], faults: Sequence[FaultSpec]) -> Iterator[Turn]:
-    """Without end: the given faults in their order, or else drawn ones."""
+    """An endless fault schedule: cycles through `faults`, or draws random ones if it is empty."""
     rng = Random(seed)
     for given in itertools.cycle(faults or [None]):
         yield Turn(rng.uniform(*_CALM_S), given or _drawn(rng, nodes), rng.uniform(*_LASTS_S))
@@ -60,7 +63,7 @@ def _drawn(rng: Random, nodes: Sequence[str]) -> FaultSpec:
 
 
 class Execution:
-    """One run of a command."""
+    """Runs the user's command once, against a new cluster under a schedule of faults."""
 
     def __init__(self, command: Sequence[str], schedule: Iterator[Turn], say: Say) -> None:
         self._command, self._schedule, self._say = command, schedule, say
@@ -74,7 +77,7 @@ class Execution:
         """The command's exit status, or 128 plus the number of the signal that ended it.
 
         Raises:
-            LabError, DynamoError: the cluster did not start, or did not follow a fault.
+            LabError, DynamoError: the cluster did not start, or did not notice a fault in time.
             OSError: the command cannot be started.
         """
         main = asyncio.current_task()
@@ -93,7 +96,8 @@ class Execution:
             self._signal = number
             main.cancel()
         elif not (number in (signal.SIGINT, signal.SIGQUIT) and _is_in_foreground()):
-            self._send(number)  # the terminal sends those two to the command itself
+            # The terminal sends SIGINT and SIGQUIT to a foreground command itself.
+            self._send(number)
 
     def _send(self, number: int) -> None:
         if self._process is not None and self._process.returncode is None:
@@ -166,7 +170,10 @@ class Execution:
 
 @asynccontextmanager
 async def _answering(work: Callable[[], Awaitable[str]]) -> AsyncIterator[str]:
-    """A URL that answers with the result of `work`. Its path is secret, so no web page finds it."""
+    """Serve a URL that calls `work` and responds with its result.
+
+    The path is random, so that a web page in the user's browser cannot guess it.
+    """
 
     async def handle(_: web.Request) -> web.Response:
         try:

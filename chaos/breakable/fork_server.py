@@ -1,11 +1,11 @@
 """A process that imports a node's code once, and forks a node for each request.
 
-Imports are four fifths of a node's start. `multiprocessing` has such a server too, but only one for
-the whole program, and its children import the program's main module.
+Imports take four fifths of a node's startup time. `multiprocessing` has such a server too, but only
+one for the whole program, and its children import the program's main module.
 
 A request is a line of JSON with the path of a log and the arguments of `dynamo`. The answer is a
-line with the process id. A second line adds the exit status. At the end of its input, the server
-kills all nodes.
+line with the process id. When that node exits, another line gives its process id and exit status.
+At the end of its input, the server kills all nodes.
 """
 
 import gc
@@ -20,9 +20,9 @@ from dynamo.cli import main
 
 
 def fork_nodes() -> list[str]:
-    """Serve requests. Returns only in a forked process, with its arguments."""
+    """Serve fork requests from stdin. Returns only in a forked child, with its arguments."""
     running = set[int]()
-    # Nodes have this pipe as their input, so they also end if this process is killed.
+    # This pipe is the nodes' stdin. They stop at EOF, so they exit even if this process is killed.
     lifeline, kept = os.pipe()
 
     def reap(*_: object) -> None:
@@ -34,7 +34,8 @@ def fork_nodes() -> list[str]:
     signal.signal(signal.SIGCHLD, reap)
     for line in sys.stdin.buffer:
         log_path, *arguments = json.loads(line)
-        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])  # no exit before its start
+        # Block SIGCHLD, so that a child's exit is never reported before its start.
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
         if pid := os.fork():
             running.add(pid)
             os.write(1, f"{pid}\n".encode())

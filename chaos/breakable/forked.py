@@ -18,7 +18,7 @@ _GONE: Final = "the process that forks the nodes has exited"
 
 
 class _Child:
-    """A forked process, with what `ServerProcess` uses of asyncio's `Process`."""
+    """A forked node, with the subset of `asyncio.subprocess.Process` that `ServerProcess` uses."""
 
     def __init__(self) -> None:
         self.pid = 0
@@ -35,7 +35,7 @@ class _Child:
 
 
 class _Forks:
-    """The requests to a fork server, and its answers."""
+    """The client of a fork server: sends it requests, and tracks the children that it reports."""
 
     def __init__(self, requests: asyncio.StreamWriter, answers: asyncio.StreamReader) -> None:
         self._requests, self._answers = requests, answers
@@ -81,10 +81,13 @@ class _ForkedNode(NodeProcess):
 
 @asynccontextmanager
 async def forked_nodes(data_dir: Path) -> AsyncIterator[Callable[..., NodeProcess]]:
-    """A `node_type` for a `LocalCluster`. Its nodes are killed at the end of the block."""
+    """Start a fork server, and yield a node factory for the `node_type` of a `LocalCluster`.
+
+    The forked nodes are killed when the block exits.
+    """
     server = await asyncio.create_subprocess_exec(
         *(*COMMAND[:-1], "chaos.breakable.fork_server"),
-        data_dir,  # only for `ps`
+        data_dir,  # unused; shows in `ps` which cluster this server belongs to
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         env=without_settings(os.environ),

@@ -1,4 +1,4 @@
-"""The faults that are in force. They add up, and each can end by itself. Pure."""
+"""The set of active faults. They can overlap, and each can be ended separately. No IO."""
 
 from collections.abc import Collection
 from typing import Final
@@ -10,11 +10,11 @@ CUTS: Final = ("split", "cut")
 STOPS: Final = ("kill", "pause")
 
 Target = Way | str
-"""What a fault affects: ways, or else nodes."""
+"""What a fault affects: the traffic from one node to another (`Way`), or a node by name."""
 
 
 class InForce:
-    """Faults in the order of their beginning, each with the targets that it still affects."""
+    """The active faults, oldest first, each with the links or nodes that it still affects."""
 
     def __init__(self) -> None:
         self._faults: dict[object, tuple[FaultSpec, frozenset[Target]]] = {}
@@ -23,9 +23,10 @@ class InForce:
         return key in self._faults
 
     def begin(self, key: object, fault: FaultSpec, nodes: Collection[str]) -> None:
-        """Add a fault, which `undo(key)` ends. Without a key, it replaces those of its kind.
+        """Add a fault, which `undo(key)` ends.
 
-        A split then replaces all cuts, and any other fault the earlier ones of its targets.
+        Without a key, the fault replaces earlier faults of its kind: a split replaces all splits
+        and cuts, and any other fault replaces them only on the links or nodes that it affects.
         """
         targets = frozenset[Target](fault.ways(nodes) or fault.nodes)
         if key is None:
@@ -34,12 +35,12 @@ class InForce:
         self._faults[key or object()] = (fault, targets)
 
     def undo(self, key: object) -> tuple[str, ...]:
-        """End one fault, unless it has ended. Returns the nodes among its targets."""
+        """End the fault with this key, if still active. Returns the nodes that it affected."""
         _, targets = self._faults.pop(key, (None, ()))
         return tuple(target for target in targets if isinstance(target, str))
 
     def end(self, verbs: Collection[str], targets: Collection[Target] | None = None) -> None:
-        """End the faults with these verbs for these targets, or for all."""
+        """End the faults of the kinds in `verbs` on `targets`, or everywhere if that is None."""
         for key, (fault, own) in list(self._faults.items()):
             if fault.verb not in verbs:
                 continue
@@ -49,7 +50,10 @@ class InForce:
                 del self._faults[key]
 
     def heal(self, source: str, target: str, nodes: Collection[str]) -> None:
-        """End the faults between two groups, of one, or all; but no kill or pause."""
+        """End the faults between `source` and `target`, all faults of `source`, or else all.
+
+        Kills and pauses are not ended.
+        """
         targets: set[Target] | None = None
         if source or target:
             groups = parse_groups([source, target] if target else [source], nodes)
@@ -57,11 +61,11 @@ class InForce:
         self.end(VERBS.keys() - STOPS, targets)
 
     def on_ways(self, *verbs: str) -> dict[Way, FaultSpec]:
-        """For each affected way, the last fault with one of these verbs."""
+        """For each affected link direction, the newest fault of the kinds in `verbs`."""
         return {way: fault for way, fault in self._last(verbs).items() if isinstance(way, Way)}
 
     def on_nodes(self, *verbs: str) -> dict[str, FaultSpec]:
-        """For each affected node, the last fault with one of these verbs."""
+        """For each affected node, the newest fault of the kinds in `verbs`."""
         return {node: fault for node, fault in self._last(verbs).items() if isinstance(node, str)}
 
     def _last(self, verbs: Collection[str]) -> dict[Target, FaultSpec]:

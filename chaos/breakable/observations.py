@@ -20,17 +20,20 @@ from dynamo.errors import DynamoError
 from dynamo.local.node_process import NodeProcess
 
 ASK_S_MAX: Final = 5.0
-NOTICED_S_MAX: Final = 30.0  # two seconds are usual
+NOTICED_S_MAX: Final = 30.0  # how long to wait for nodes to notice a change; 2 s is usual
 
 LOAD_BUCKET: Final = "demo-load"
-"""Holds generated load, whose conflicts are not reported."""
+"""The bucket for the demo page's generated load. Conflicts in it are not reported."""
 
 _SEARCH_S_MAX: Final = 5.0
 _NAMED_MAX: Final = 5
 
 
 async def until_none(obstacle: Callable[[], Awaitable[str]]) -> None:
-    """Wait until `obstacle` names none. Raises `ClusterError` with the last one otherwise."""
+    """Poll `obstacle`, which returns a reason to keep waiting, until it returns "".
+
+    Raises `ClusterError` with the last reason after `NOTICED_S_MAX`.
+    """
     why = "the nodes do not answer"
 
     async def is_gone() -> bool:
@@ -46,7 +49,7 @@ async def until_none(obstacle: Callable[[], Awaitable[str]]) -> None:
 
 
 async def why_unnoticed(nodes: Iterable[NodeProcess], situation: Situation) -> str:
-    """An opinion of these nodes that does not fit the situation yet; "" if all do."""
+    """Describe a node whose failure detector disagrees with `situation`; "" if all agree."""
     for node in nodes:
         async with node.client(ASK_S_MAX) as client:
             up = {one.node for one in (await members_of(client)).members if one.opinion == "up"}
@@ -73,7 +76,7 @@ async def hints_delivered(node: NodeProcess) -> int:
 
 
 async def why_unequal(node: NodeProcess) -> str:
-    """Says so if the replicas of some key differ; "" if none do."""
+    """Return a reason to wait if the replicas of any key differ; "" if all are equal."""
     async with node.client(ASK_S_MAX) as client:
         return "" if (await client.divergence(keys_max=1))["equal"] else "replicas still differ"
 
@@ -86,7 +89,7 @@ async def primaries(node: NodeProcess) -> list[Sequence[str]]:
 
 
 async def conflicts(node: NodeProcess) -> str:
-    """A sentence on the keys that have siblings. It says so if not all keys could be read."""
+    """A sentence that names the keys with siblings, and says if not all keys could be read."""
     named, count, is_complete = list[str](), 0, False
     with suppress(TimeoutError, DynamoError):
         async with asyncio.timeout(_SEARCH_S_MAX), node.client(ASK_S_MAX) as client:

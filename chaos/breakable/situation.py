@@ -1,4 +1,4 @@
-"""What is broken in a cluster, and what that means for its clients. Pure."""
+"""Describes the active faults of a cluster, and their effect on its clients. No IO."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, TypeVar
@@ -10,7 +10,8 @@ from chaos.model.recording import Placement
 from chaos.predictions.availability import READ, is_answered
 
 _HARMLESS_DELAY_MS: Final = 400
-"""On a slower link, heartbeats may be late enough for the nodes to suspect each other at times."""
+"""The largest link delay at which nodes are sure to see each other as up. With more, heartbeats may
+be late enough for the nodes to suspect each other at times."""
 
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
@@ -41,7 +42,7 @@ class Situation(Struct, frozen=True, kw_only=True):
 
     @property
     def sides(self) -> list[list[str]]:
-        """The serving nodes, in groups between which no request is answered."""
+        """The sides of a network split: groups of serving nodes that cannot reach other groups."""
         sides, left = [], self.serving
         while left:
             side = left[:1]
@@ -57,7 +58,7 @@ class Situation(Struct, frozen=True, kw_only=True):
         return [name for name, node in self.nodes.items() if node.state == "serving"]
 
     def reaches(self, source: str, target: str) -> bool:
-        """Whether requests are answered. That takes both directions, also after a one-way cut."""
+        """Whether `source` gets answers from `target`. A cut in either direction prevents that."""
         return (
             {source, target} <= set(self.serving)
             and (source, target) not in self.cuts
@@ -65,7 +66,10 @@ class Situation(Struct, frozen=True, kw_only=True):
         )
 
     def expects_up(self, source: str, target: str) -> bool | None:
-        """Whether `source` comes to believe `target` up; None if their link is too slow to say."""
+        """Whether the failure detector of `source` should eventually see `target` as up.
+
+        None if their link is so slow that either opinion is possible.
+        """
         if not self.reaches(source, target):
             return False
         return None if (source, target) in self._too_slow else True
@@ -75,7 +79,7 @@ class Situation(Struct, frozen=True, kw_only=True):
         return [(a, b) for a, b, delay_ms in self.delays if delay_ms > _HARMLESS_DELAY_MS]
 
     def faults(self) -> list[str]:
-        """Each fault in a few words."""
+        """A short description of each active fault."""
         down = _grouped((node.state, name) for name, node in self.nodes.items())
         down.pop("serving", None)
         both = [(a, b) for a, b in self.cuts if (b, a) in self.cuts]
@@ -89,7 +93,7 @@ class Situation(Struct, frozen=True, kw_only=True):
         ]
 
     def meaning(self, primaries: Sequence[Sequence[str]]) -> str:
-        """Which nodes reach a majority quorum, given the primaries of each partition."""
+        """A sentence on which nodes reach a majority quorum, given each partition's primaries."""
         if self._too_slow:
             worst = Situation(nodes=self.nodes, cuts=[*self.cuts, *self._too_slow])
             return f"Such slow links may act like cut ones. At worst: {worst.meaning(primaries)}"
@@ -128,7 +132,10 @@ def _grouped(pairs: Iterable[tuple[_Key, _Value]]) -> dict[_Key, list[_Value]]:
 
 
 def _bundled(ways: Collection[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Join the sources that have the same targets. Two opposite ways count once."""
+    """Merge (source, target) pairs into pairs of groups, such as ("n1,n2", "n3,n4").
+
+    Sources with the same targets form one group. A pair and its reverse are listed only once.
+    """
     left, bundles = sorted(ways, key=lambda way: [(len(name), name) for name in way]), []
     while left:
         by_source = _grouped(left)

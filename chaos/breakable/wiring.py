@@ -23,30 +23,32 @@ from dynamo.local_clusters import HISTORY
 from dynamo.settings import Settings
 
 NODES_MAX: Final = 20
-"""The number of proxies grows with the square of the nodes."""
+"""The largest cluster that can be started, since the number of proxies grows quadratically."""
 
 ADDED_MAX: Final = 7
-"""The nodes that can join in one run. A node learns the proxies to all of them when it starts."""
+"""How many nodes can be added while the cluster runs. Their proxies are created in advance, because
+a node reads its peers' proxy addresses only when it starts."""
 
 _SETTINGS: Final = Settings(
     cluster=ClusterConfig(partitions=64, bucket_defaults={"allow_mult": True}),
     node=NodeConfig(node_id=NodeId("n1"), data_dir=Path(DATA), handoff_interval_s=0.5),
 )
-"""For a new directory: a ring that can be drawn, buckets that keep siblings, and prompt handoff."""
+"""The settings of a new demo cluster: few enough partitions to draw the ring, buckets that keep
+siblings, and prompt hinted handoff."""
 
 _FOR_TESTS: Final = Settings(
     cluster=ClusterConfig(partitions=64), node=replace(_SETTINGS.node, anti_entropy_interval_s=1.0)
 )
-"""Buckets have the defaults that the application will meet in production."""
+"""The settings of a test cluster. Buckets keep the defaults that they have in production."""
 
 CLIENTS: Final = ("http", "redis")
-"""In a cluster for tests, the sources of the links that clients use."""
+"""The names of the clients in a test cluster. Each has its own proxy link to every node."""
 
 _EMPTY: Final = "empty"
 
 
 class Wired(NamedTuple):
-    """Running nodes and their network. Without a mesh, `no_toxiproxy` says why."""
+    """A running cluster and its proxies. If `mesh` is None, `no_toxiproxy` gives the reason."""
 
     local: LocalCluster
     mesh: Mesh | None
@@ -59,7 +61,7 @@ async def wired(
 ) -> AsyncIterator[Wired]:
     """Run the nodes until the block ends. If there is no Toxiproxy, they connect directly.
 
-    A cluster `for_tests` has proxies for its clients too, and can be `emptied`.
+    A cluster `for_tests` has proxies for its clients too, and `emptied` can reset it.
 
     Raises:
         SettingError, ConfigError, StartupError: the nodes cannot start.
@@ -115,9 +117,10 @@ async def wired(
 
 
 async def emptied(local: LocalCluster) -> None:
-    """Restart a cluster for tests on the data that it had at first.
+    """Restart a test cluster from the copy of its data that was made after its first start.
 
-    Nothing else removes bucket types, users and new members, and a new cluster is slow to form.
+    This is the only way to remove bucket types, users and added members, except for forming a new
+    cluster, which is slow.
     """
     await asyncio.gather(*(node.kill() for node in local.nodes.values()))
     await local.stop()
@@ -126,7 +129,7 @@ async def emptied(local: LocalCluster) -> None:
 
 
 def _copy_nodes(source: Path, target: Path) -> None:
-    """Replace the nodes of `target`. The logs of those that stay are kept."""
+    """Replace the node data in `target` by that in `source`. Nodes in both keep their logs."""
     (target / HISTORY).unlink(missing_ok=True)
     for home in target.glob("n[0-9]*"):
         shutil.rmtree(home / DATA if (source / home.name).exists() else home)

@@ -1,10 +1,13 @@
 """The Redis commands on each key are linearizable (`model/commands.py`).
 
-This is a model for `order_search.py`. The shortcuts of a register do not hold for commands
-that read and write at once. It has another instead. A command with an unknown outcome may take
-effect at any later time, so it is placed only right before a reply that needs it. The number in
-that reply says which are needed, so they add no branch to the search. And since most numbers can be
-there only once, none is passed while a reply that has found it is still to be placed.
+This module is a model for `order_search.py`. The shortcuts for registers do not hold for commands
+that both read and write, so it prunes the search in two other ways:
+
+* A command with an unknown outcome may take effect at any later time, so it is placed only right
+  before a reply that needs it. The number in that reply shows which such commands are needed, so
+  they add no branch to the search.
+* A key can hold most numbers only once. So the search does not move past a number while a command
+  that saw this number has yet to be placed.
 """
 
 import math
@@ -100,7 +103,10 @@ def _search(
 
 
 class _CommandSearch(OrderSearch[Operation, int]):
-    """The state is the key's number. `furthest` is the latest reply that an order has reached."""
+    """Searches for an order of the commands on one key. The state is the number that it holds.
+
+    `furthest` is the latest reply that any partial order has reached; it is reported on failure.
+    """
 
     def __init__(self, history: Sequence[Operation], *, looks_ahead: bool) -> None:
         history = sorted(history, key=attrgetter("invoked_s"))
@@ -171,7 +177,10 @@ def _assigned(one: Operation) -> int:
 
 
 def _bridge(held: int, wanted: int, unknown: dict[int, Operation]) -> list[int] | None:
-    """The fewest commands that turn `held` into `wanted`; None if there are none."""
+    """The fewest commands of unknown outcome that change the key from `held` to `wanted`.
+
+    Returns None if no such commands exist.
+    """
     if held == wanted:
         return []
     increments = [call for call, one in unknown.items() if one.note in INCREMENTS]

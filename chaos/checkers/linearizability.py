@@ -1,15 +1,15 @@
 """Linearizability of a register: is there one order of the operations that explains what was seen?
 
-The search is that of `order_search.py`, with three shortcuts that a register allows:
+It uses the search in `order_search.py`, with three shortcuts that a register allows:
 
-* a read of the value that is there now is taken at once, for it changes nothing;
-* a value that somebody has yet to read, and that nobody writes again, is not replaced;
-* where no read can be next, a write that nobody has yet to read is taken at once: some write must
-  come next, and this one hides only what that would hide.
+* a read of the current value is placed at once, because it changes nothing;
+* a value is not overwritten while a read of it is unplaced, unless it is written again later;
+* if no read can be next, a write whose value no unplaced read returns is placed at once: some write
+  must come next, and any other write would overwrite the same value.
 
-What counts: successful reads; successful writes; writes whose outcome is unknown, which may take
-effect at any time from their invocation on, or never. A deletion is a write of nothing. What failed
-for certain is left out, and so is what a write showed.
+The search includes successful reads, successful writes, and writes whose outcome is unknown, which
+may take effect at any time from their invocation on, or never. A deletion is a write of nothing.
+Operations that definitely failed are left out, and so are the values that writes returned.
 """
 
 from collections.abc import Iterable

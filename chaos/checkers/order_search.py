@@ -2,7 +2,7 @@
 
 A call takes effect at one instant between its invocation and its return (Herlihy and Wing,
 "Linearizability", 1990). The search is Wing and Gong's ("Testing and Verifying Concurrent Objects",
-1993), with Lowe's memory of what was tried before ("Testing for Linearizability", 2017).
+1993), with Lowe's memoization of visited states ("Testing for Linearizability", 2017).
 """
 
 import math
@@ -15,9 +15,9 @@ _Call = TypeVar("_Call")
 _State = TypeVar("_State", bound=Hashable)
 
 Move = tuple[Sequence[int], _State]
-"""The numbers of the calls that take effect next, and the state after them.
+"""One step of the search: the indexes of the calls that take effect next, and the new state.
 
-A move without calls is something that happens by itself, such as an expiry.
+A step without calls is a spontaneous change of state, such as an expiry.
 """
 
 
@@ -29,24 +29,26 @@ class Found(NamedTuple, Generic[_Call]):
 
 
 class OrderSearch(ABC, Generic[_Call, _State]):
-    """A walk through all orders that the calls' times allow. A subclass is the model.
+    """A depth-first search of all orders that the calls' times allow. A subclass gives the model.
 
-    Calls and returns lie in a list, by time, that can lose a call and take it back in constant
-    time: whatever stands before the list's first return may come next.
+    Invocations and returns are kept in a doubly linked list, sorted by time, so a call is removed
+    and restored in constant time. Any call that is invoked before the list's first return may be
+    next.
 
     Attributes:
-        calls: by their numbers. Those that may never take effect come after all others.
-        placed: a bit for each call in the order so far.
-        steps: how many it has taken.
+        calls: a call's number is its index here. Calls that may never take effect come after all
+            others.
+        placed: a bit mask of the calls that are in the order so far.
+        steps: the number of search steps so far.
     """
 
     def __init__(
         self, calls: Sequence[_Call], initial: _State, span: Callable[[_Call], tuple[float, float]]
     ) -> None:
-        """`calls` are by invocation.
+        """`calls` must be sorted by invocation time.
 
-        `span` gives the times of a call's invocation and return. The second is infinite if it may
-        take effect at any later time, or never.
+        `span` gives the times of a call's invocation and return. The return time is infinite if the
+        call may take effect at any later time, or never.
         """
         self.calls = sorted(calls, key=lambda call: span(call)[1] == math.inf)
         self.placed = self.steps = 0
@@ -54,7 +56,8 @@ class OrderSearch(ABC, Generic[_Call, _State]):
         spans = [*map(span, self.calls)]
         self._bounded = sum(until_s < math.inf for _, until_s in spans)
         self._bounded_bits = (1 << self._bounded) - 1
-        # Event n is call n, and n + len(calls) its return; then come the list's two ends.
+        # Event n is the invocation of call n, and event n + len(calls) is its return. The last two
+        # indexes are the head and tail sentinels of the list.
         times_s = [one[side] for side in (0, 1) for one in spans]
         self._head = len(times_s)
         line = [self._head, *sorted(range(self._head), key=times_s.__getitem__), self._head + 1]
@@ -64,7 +67,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
 
     @abstractmethod
     def moves(self, state: _State, ready: list[int]) -> Iterable[Move[_State]]:
-        """The moves to try, best first. `ready` has the calls that may be next, by invocation."""
+        """The steps to try, best first. `ready` has the calls that may be next, oldest first."""
 
     def run(self, steps_max: int) -> Found[_Call] | None:
         """Search; None if that took more than `steps_max` steps."""
@@ -89,7 +92,8 @@ class OrderSearch(ABC, Generic[_Call, _State]):
             first = self._first_missing()
             if first >= self._bounded:
                 return Found(complete=True, order=self._calls_of([*path, numbers]))
-            # Few calls after the first missing one are placed, so this key is small.
+            # Drop the bits below the first unplaced call, which are all set. Few later calls are
+            # placed, so the key in `tried` stays small.
             bounded = (self.placed & self._bounded_bits) >> first
             if (here := (first, bounded, self.placed >> self._bounded, state)) in tried:
                 self.take_back(numbers)

@@ -1,6 +1,6 @@
 """With strict quorums and R + W > N, no read misses a write acknowledged before it began.
 
-Every read quorum then shares a node with every write quorum (Dynamo 4.5), and so it does with
+Every read quorum then shares a node with every write quorum (Dynamo 4.5), and the same holds with
 PR + PW > N. Two cases are left out, because a correct store fails in them too: reads after a node
 has returned without its disk, and last-write-wins modes while a clock is wrong.
 """

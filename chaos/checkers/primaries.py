@@ -1,7 +1,7 @@
 """A request with PR or PW succeeds only if that many primaries of its key can be reached.
 
-The rule accuses only by what is certain. It takes the faults that were in force during the whole
-request, and lets the request travel through any nodes that still answer each other.
+The rule reports only certain violations. It considers only the faults that were active during the
+whole request, and assumes that any nodes which still reach each other could relay the request.
 """
 
 from collections.abc import Sequence
@@ -16,13 +16,13 @@ RULE: Final = "only primaries count towards PR and PW"
 
 
 def applies(trial: Trial) -> bool:
-    """Whether a mode asks for primaries, and each key had the same ones all the time."""
+    """Whether some mode sets PR or PW, and no key's primaries changed during the trial."""
     has_moved = any(mark.name in ("ordered", "moved") for mark in trial.head.marks)
     return any(mode.pr or mode.pw for mode in trial.head.modes) and not has_moved
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Look at the requests that could reach too few primaries; none may have succeeded."""
+    """Check that no request succeeded that could reach fewer primaries than its PR or PW."""
     modes = {mode.name: mode for mode in trial.head.modes}
     primaries = {(one.bucket, one.key): one.primaries for one in trial.head.placements}
     beyond_reach, breaches = 0, []
@@ -42,7 +42,8 @@ def check(trial: Trial) -> RuleOutcome:
     return ruled(
         RULE,
         trial,
-        is_safety=all(probe.passed for probe in trial.head.probes),  # else a cut may have leaked
+        # If a probe failed, traffic may have passed a cut, and a breach proves nothing.
+        is_safety=all(probe.passed for probe in trial.head.probes),
         kept=f"{counted(beyond_reach, 'request')} could reach too few primaries; none succeeded",
         broken=f"of {counted(beyond_reach, 'request')} that could reach too few primaries",
         breaches=breaches,
@@ -50,10 +51,11 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def _reachable(trial: Trial, request: Operation) -> set[str]:
-    """The nodes from which an answer could come, also by way of others."""
+    """The nodes that the request's node could reach, directly or through other nodes."""
     faults = [fault for fault in trial.head.faults if _lasted_through(fault, request)]
     ways = [*map(Way.parse, _targets(faults, "cut"))]
-    apart = unanswered(ways, CutKind.DROP) & unanswered(ways, CutKind.REFUSE)  # whichever it was
+    # The kind of cut is not known here, so take the pairs that both kinds separate.
+    apart = unanswered(ways, CutKind.DROP) & unanswered(ways, CutKind.REFUSE)
     running = set(trial.head.nodes).difference(_targets(faults, "kill", "pause"))
     found = {request.node}
     while more := {b for a in found for b in running - found if (a, b) not in apart}:

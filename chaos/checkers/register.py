@@ -1,6 +1,6 @@
-"""A register: the operations on it that count, and its model for the search for an order.
+"""Selects the operations on a register that are checked, and models it for `order_search.py`.
 
-See `linearizability` for what is searched for, and for the model's shortcuts.
+`linearizability.py` describes the check and the model's shortcuts.
 """
 
 import math

@@ -1,8 +1,9 @@
-"""How far a measured share may be from the true one, if both keys and requests were drawn.
+"""Confidence intervals for a measured percentage, when both keys and requests are random samples.
 
-The requests for one key are alike: in a split, its primaries decide most of their fate. So the keys
-are the sample, and the share is a ratio over clusters. Its variance gives an effective number of
-requests, and that gives Wilson's interval (Korn and Graubard, Survey Methodology 24, 1998).
+The requests for one key are correlated: in a split, the key's primaries mostly decide their
+outcome. So each key is one cluster of a cluster sample, and the percentage is a ratio estimate. Its
+variance gives an effective sample size, which is used in Wilson's interval (Korn and Graubard,
+Survey Methodology 24, 1998).
 """
 
 from collections import Counter
@@ -24,7 +25,10 @@ class Share(NamedTuple):
 
 
 def share_of(outcomes: Iterable[tuple[Hashable, bool]]) -> Share:
-    """The share of true outcomes, each given with its key. Without any, nothing is known."""
+    """The percentage of true outcomes among (key, outcome) pairs, with its confidence interval.
+
+    With fewer than two keys, the interval is 0 to 100 %.
+    """
     totals, hits = Counter[Hashable](), Counter[Hashable]()
     for key, is_hit in outcomes:
         totals[key] += 1
@@ -34,7 +38,8 @@ def share_of(outcomes: Iterable[tuple[Hashable, bool]]) -> Share:
     if keys < 2:
         return Share(100 * share, (0.0, 100.0))
     quantile = _student(keys - 1)
-    # A kind of key that was not drawn might always differ, however little variance was seen.
+    # Keys that were not sampled may behave differently, even if the sample shows no variance.
+    # `unseen` is an upper bound for their fraction.
     _, unseen = _wilson(0.0, count**2 / sum(total**2 for total in totals.values()), quantile)
     low, high = min(share, 1 - unseen), max(share, unseen)
     if 0 < share < 1:

@@ -1,7 +1,8 @@
 """How commands find the demo that was started in their working directory.
 
-The demo writes its URL into its data directory, and locks that file while it runs. A data directory
-elsewhere gets a link in the working directory, through which `--node n3` finds it too.
+The demo writes its URL into its data directory, and locks that file while it runs. If the data
+directory is elsewhere, a symlink to it is put into the working directory, so that `--node n3` finds
+it too.
 """
 
 import fcntl
@@ -19,7 +20,7 @@ _FILE: Final = "demo.url"
 
 @contextmanager
 def published(url: str, data_dir: Path) -> Iterator[None]:
-    """Let `find` return this URL until the block ends."""
+    """Write and lock the demo's URL file, so that `find` returns this URL until the block ends."""
     with ExitStack() as stack:
         try:
             file = stack.enter_context((data_dir / _FILE).open("wb", buffering=0))
@@ -29,7 +30,7 @@ def published(url: str, data_dir: Path) -> Iterator[None]:
         fcntl.flock(file, fcntl.LOCK_EX)
         if Path.cwd() not in (data_dir.resolve(), data_dir.resolve().parent):
             link = Path(f".dynamo-demo-{os.getpid()}")
-            with suppress(OSError):  # the verbs then ask for --data-dir
+            with suppress(OSError):  # without the symlink, the subcommands need --data-dir
                 link.symlink_to(data_dir.resolve())
                 stack.callback(link.unlink, missing_ok=True)
         yield

@@ -1,4 +1,4 @@
-"""The command `dynamo demo` and its verbs. A verb is one request to the demo's process."""
+"""The command `dynamo demo` and its subcommands (verbs). Each sends one request to the demo."""
 
 import asyncio
 import json
@@ -13,7 +13,7 @@ from chaos.demo import address
 from chaos.errors import LabError
 
 _DATA_DIR_DEFAULT: Final = Path("dynamo-demo")
-_ANSWER_S_MAX: Final = 240.0  # more than all the deadlines of a verb together
+_ANSWER_S_MAX: Final = 240.0  # HTTP timeout; longer than all deadlines of one subcommand together
 
 
 class _Verb(click.Command):
@@ -94,7 +94,7 @@ def demo(
             raise click.UsageError("--nodes, --base-port and --fresh are for the start, not a verb")
         ctx.obj = data_dir
         return
-    # Imported here, so that a verb need not load aiohttp.
+    # Imported here, so that the subcommands need not load aiohttp.
     from chaos.demo.run import run_until_signal
     from chaos.demo.server import running_demo
     from dynamo.local.cluster import BASE_PORT_DEFAULT
@@ -105,7 +105,7 @@ def demo(
 
 
 def _say(line: str) -> None:
-    with suppress(OSError):  # a closed output must not fail the verbs of other terminals
+    with suppress(OSError):  # a closed stdout must not fail subcommands run in other terminals
         click.echo(line)
 
 
@@ -158,7 +158,7 @@ def pause() -> None:
 
 @demo.command(
     epilog=_examples("clock n2 +30", "clock n4,n5 -2.5"),
-    context_settings={"ignore_unknown_options": True},  # such as -2.5
+    context_settings={"ignore_unknown_options": True},  # so that -2.5 is not taken for an option
 )
 @click.argument("nodes")
 @click.argument("offset_s", metavar="SECONDS", type=float)

@@ -60,7 +60,7 @@ def _first_steps(demo: Demo) -> Iterator[str]:
 
 
 def _activation() -> list[str]:
-    """The command that puts `dynamo` on PATH, if it is in a virtual environment that is not."""
+    """The shell command that activates this virtual environment, if `dynamo` needs it for PATH."""
     script = Path(sys.prefix, "bin", "activate")
     if shutil.which("dynamo") == str(script.with_name("dynamo")) or not script.exists():
         return []

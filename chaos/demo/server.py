@@ -1,6 +1,6 @@
-"""The demo's own HTTP server, which takes the verbs and serves the page.
+"""The demo's own HTTP server, which runs the subcommands of `dynamo demo` and serves the page.
 
-It belongs to the process that supervises the nodes, so no node has a route that breaks anything.
+It runs in the process that supervises the nodes, so the nodes need no route that injects faults.
 """
 
 import socket
@@ -24,7 +24,7 @@ from dynamo.net.browser_guard import refusal_reason
 
 _HOSTS: Final = frozenset({"localhost"})
 _BODY_BYTES_MAX: Final = 64 * 1024
-_STOP_S_MAX: Final = 0.2  # then the verbs that are under way are cancelled
+_STOP_S_MAX: Final = 0.2  # at shutdown, subcommands that run longer than this are cancelled
 
 
 class Demo(NamedTuple):
@@ -82,7 +82,7 @@ async def running_demo(
     fresh: bool = False,
     say: Say = lambda line: None,
 ) -> AsyncIterator[Demo]:
-    """Run a `ClusterControl`, and its server on the port below that of n1, or else a free one."""
+    """Run a cluster and the demo's server, whose port is one below n1's, or else any free port."""
     cluster = ClusterControl(data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=say)
     async with cluster:
         runner = web.AppRunner(_application(cluster), access_log=None, shutdown_timeout=_STOP_S_MAX)

@@ -47,7 +47,7 @@ from chaos.model.links import CutKind
 
 
 def _with_numpy() -> tuple[Experiment, ...]:
-    """The others can be simulated without the extra `chaos`."""
+    """The experiments that need numpy, if it is installed. The rest can be simulated without it."""
     if "numpy" in missing():
         return ()
     from chaos.experiments.pbs import Pbs

@@ -35,8 +35,8 @@ def each_trial(expectation: Callable[[Trial], Findings]) -> Expectation:
 class Experiment(ABC):
     """One experiment; each has a file in `experiments/` and an entry in `catalogue.py`.
 
-    Most are data: trials with load and faults, and expectations. Only one that must act on what it
-    sees has a script, `perform`.
+    Most experiments are declarative: trials with load and faults, and expectations. An experiment
+    overrides `perform` with a script only if it must react to what it observes.
 
     Attributes:
         id: its number, e.g. `E1`.
@@ -47,10 +47,10 @@ class Experiment(ABC):
         must_hold: what the store promises throughout.
         predicted: what should be measured, in words.
         meets: situations that a run must reach; see `checkers/coverage.py`.
-        calm_trials: those that have no fault on purpose.
+        calm_trials: the trials that deliberately have no fault.
         safety: its own rules that are checked in each trial, however busy the machine is.
-        expect: what else is concluded.
-        keeps_to_plan: its script does only what its plans say, so it can be simulated.
+        expect: functions that derive further findings from the trials.
+        keeps_to_plan: its `perform` does only what its trial plans declare, so it can be simulated.
     """
 
     id: ClassVar[str]

@@ -1,4 +1,4 @@
-"""What a user's experiment file may say, and the messages for its mistakes. Pure."""
+"""The schema of a user's experiment file, and its validation with error messages. No IO."""
 
 from collections.abc import Mapping
 from itertools import combinations
@@ -57,7 +57,7 @@ _Table = TypeVar("_Table", bound=Struct)
 
 
 class Load(Struct, frozen=True):
-    """The requests in each mode."""
+    """The table `[load]`: the requests that are sent with each quorum setting."""
 
     rate_hz: Annotated[float, Meta(ge=1, le=1000, description="a number from 1 to 1000")] = 25
     keys: Annotated[int, Meta(ge=1, le=1000, description="a whole number from 1 to 1000")] = 40
@@ -65,7 +65,7 @@ class Load(Struct, frozen=True):
 
 
 class TimedFault(Struct, frozen=True):
-    """A fault in words, and its time after the calm."""
+    """A `[[faults]]` table: a fault, and when it begins after the initial fault-free phase."""
 
     fault: Annotated[str, Meta(description='a text such as "split n1,n2 n3,n4,n5"')]
     at_s: Annotated[float, Meta(ge=0, le=600, description="seconds from 0 to 600")] = 0
@@ -73,7 +73,7 @@ class TimedFault(Struct, frozen=True):
 
 
 class Limits(Struct, frozen=True):
-    """The percentages between which a measurement is expected."""
+    """The expected ranges, in percent, of refused requests, stale reads and lost writes."""
 
     refused_min: _Percent = 0
     refused_max: _Percent = 100
@@ -83,7 +83,7 @@ class Limits(Struct, frozen=True):
     lost_max: _Percent = 100
 
     def ranges(self) -> dict[str, tuple[float, float]]:
-        """The limits of each measure that has any."""
+        """The (min, max) of each measure whose range is narrower than 0 to 100."""
         ranges = {
             "refused": (self.refused_min, self.refused_max),
             "stale": (self.stale_min, self.stale_max),
@@ -93,7 +93,7 @@ class Limits(Struct, frozen=True):
 
 
 class Quorum(Struct, frozen=True):
-    """A mode, and what is expected of it."""
+    """A `[[quorums]]` table: the quorum settings of requests, and the expected results."""
 
     r: _Count
     w: _Count
@@ -108,13 +108,13 @@ class Quorum(Struct, frozen=True):
 
     @property
     def mode(self) -> Mode:
-        """The same choice, as the lab's clients take it."""
+        """These settings as the `Mode` that the lab's clients take."""
         counts = {"r": self.r, "w": self.w, "pr": self.pr, "pw": self.pw, "n": self.n}
         return msgspec.convert({**counts, "sloppy": self.sloppy, "conflicts": self.conflicts}, Mode)
 
 
 class ExperimentFile(Struct, frozen=True):
-    """A whole file."""
+    """The parsed content of an experiment file."""
 
     faults: tuple[TimedFault, ...]
     quorums: tuple[Quorum, ...]
@@ -123,11 +123,11 @@ class ExperimentFile(Struct, frozen=True):
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The nodes."""
+        """The names of the nodes: n1, n2, ..."""
         return tuple(f"n{number}" for number in range(1, self.nodes + 1))
 
     def spec(self, timed: TimedFault) -> FaultSpec:
-        """One of its faults, with all sides of a split."""
+        """Parse one of the file's faults. The nodes that a split omits become one more side."""
         return FaultSpec.parse(timed.fault).among(self.names)
 
 
@@ -141,7 +141,7 @@ _PLACES: Final[Mapping[type[Struct], str]] = {
 
 
 def checked(tables: Mapping[str, object]) -> ExperimentFile:
-    """The content of a TOML file as an experiment. Raises `SettingError`, which names the place."""
+    """Validate parsed TOML as an experiment. Raises `SettingError`, which locates the mistake."""
     file = _converted(ExperimentFile, tables, "")
     for number, timed in enumerate(file.faults, start=1):
         try:

@@ -1,4 +1,4 @@
-"""The experiment that a user's file describes. Its captions follow from its plan."""
+"""Builds an experiment from a user's file. The texts of its report are generated from the file."""
 
 import asyncio
 import shlex
@@ -40,11 +40,12 @@ _Time = tuple[float, float]
 class FromFile(Experiment):
     """One trial with the faults and quorums of a file.
 
-    Faults that all begin and end together count from when the nodes have noticed them.
+    If all faults begin and end together, and are splits, cuts, kills or pauses, their duration
+    counts from when the nodes have noticed them.
 
     Attributes:
-        path: as the user named it.
-        text: the file, which a run keeps.
+        path: the file's path, as the user gave it.
+        text: the file's content, which is saved with each run.
     """
 
     must_hold = (
@@ -66,7 +67,8 @@ class FromFile(Experiment):
         splits = [fault for fault in specs if fault.verb == "split"]
         sides = dict(zip(ascii_uppercase, splits[0].groups, strict=False)) if splits else {}
         sides = sides or {"all": file.names}
-        # An application's clients would fail over; the lab's do not, so they avoid such nodes.
+        # An application's clients would fail over. The lab's clients do not, so they avoid the
+        # nodes that will be killed or paused.
         down = {node for fault in specs if fault.verb in ("kill", "pause") for node in fault.nodes}
         clients = crew({side: [n for n in of if n not in down] or of for side, of in sides.items()})
         names, kind = [client.name for client in clients], CutKind(preferred(cuts))
@@ -90,7 +92,7 @@ class FromFile(Experiment):
         return (plan,)
 
     async def perform(self, stage: Stage) -> None:
-        # Not `play`, which stops only one node at a time.
+        # This does not use `playing.play`, because that stops only one node at a time.
         plan, locks = stage.plan, defaultdict[str, asyncio.Lock](asyncio.Lock)
 
         async def step(time: _Time, faults: Sequence[FaultSpec]) -> None:
@@ -98,7 +100,8 @@ class FromFile(Experiment):
             own = [each for each in plan.faults if (each.at_s, each.lasts_s) == time]
             stopped = (node for one in faults if one.verb in ON_PROCESSES for node in one.nodes)
             async with AsyncExitStack() as stack:
-                for node in sorted(stopped):  # it may still be starting after an earlier fault
+                # The node may still be restarting after an earlier fault.
+                for node in sorted(stopped):
                     await stack.enter_async_context(locks[node])
                 for each in own:
                     await stack.enter_async_context(stage.broken(each.fault))
@@ -120,7 +123,7 @@ class FromFile(Experiment):
 
 
 def experiment_of(file: ExperimentFile, *, name: str, path: str, text: str) -> FromFile:
-    """The experiment of a checked file."""
+    """Build the experiment that a validated file describes."""
     sentences = [file.spec(timed).sentence for timed in file.faults]
     expected = [
         _expectation(quorum, measure)
@@ -147,9 +150,11 @@ def _caption(file: ExperimentFile, timed: TimedFault) -> str:
 
 
 def _steps(file: ExperimentFile) -> dict[_Time, list[FaultSpec]]:
-    """The faults that begin and end together, by their time.
+    """Group the file's faults by their (start, duration).
 
-    They end in reverse order. Restarts take long, so they come last, and all killed nodes at once.
+    The faults of a group end in reverse order. Restarts are slow, so clock faults and kills are
+    listed first and end last. Kills are merged into one fault, so that the nodes restart in
+    parallel.
     """
     steps, order = defaultdict[_Time, list[FaultSpec]](list), {"clock": 0, "kill": 1}
     for timed in sorted(file.faults, key=lambda timed: order.get(file.spec(timed).verb, 2)):
@@ -205,7 +210,7 @@ def _as_expected(trial: Trial, quorums: Sequence[Quorum]) -> Findings:
 def _measured(
     trial: Trial, window: Window, quorums: Sequence[Quorum]
 ) -> list[dict[str, list[bool]]]:
-    """For each quorum and measure, whether it holds for each request that counts."""
+    """For each quorum setting, a flag per request: was it refused, a stale read, a lost write?"""
     reads = within(read_checks(trial.operations, trial.head.modes), *window)
     lost = lost_writes.lost(trial).union(*lost_updates(trial).by_place.values())
     acknowledged = [op for op in trial.operations if op.is_write and op.outcome is Outcome.OK]

@@ -1,8 +1,8 @@
-"""M: every mode under every fault, for the CAP map.
+"""Experiment M: every quorum mode under every fault. It yields the chart called the CAP map.
 
-Unanswered requests and stale reads are counted on registers, once for each quorum: the handling of
-conflicts does not change them. Losses are counted on sets, because a client that overwrites a
-register means to. The linearizable Redis database has strings and counters in their place.
+Unanswered requests and stale reads are counted on registers, once for each quorum, since conflict
+resolution does not affect them. Lost writes are counted on sets, because overwriting a register is
+intended and no loss. The linearizable Redis database uses strings and counters instead.
 """
 
 import dataclasses
@@ -85,7 +85,10 @@ FAULTS: Final = tuple(name for name in HARDSHIPS if name != CALM)
 
 
 class _Size(NamedTuple):
-    """How many registers and sets a mode has. Each is as busy in any size, so sizes compare."""
+    """How many registers and sets each mode uses.
+
+    The request rate per key is the same for every size, so the results are comparable.
+    """
 
     registers: int
     sets: int
@@ -98,7 +101,8 @@ _CALM_S: Final = 1.5
 _FAULT_S: Final = 15.0
 
 _PATIENT: Final = {"heartbeat_interval_s": 0.4, "gossip_interval_s": 0.4}
-"""Nodes that wait for the processor do not suspect each other so soon, and need less of it."""
+"""Node settings with longer heartbeat and gossip intervals. The nodes then use less CPU, and are
+slower to suspect each other when the machine is busy."""
 
 
 def _load(size: _Size, seed: int) -> tuple[Flow, ...]:
@@ -155,17 +159,18 @@ def costs(trial: Trial, fault: str) -> Iterator[CapDot]:
 
 
 def _interval(share: Share, *, is_promised: bool) -> Interval | None:
-    """A 0 that the store promises does not rest on the sample."""
+    """The confidence interval; None for a 0 % that the store guarantees, which is no estimate."""
     return None if is_promised and not share.percent else share.interval
 
 
 def _additions(trial: Trial, mode: Mode) -> Iterator[tuple[Hashable, bool]]:
-    """For each acknowledged addition, its set or counter and whether it was lost."""
+    """For each acknowledged set addition or increment: its set or counter, and if it was lost."""
     if not mode.linearizable:
         for number, one in enumerate(additions.sets_of(only(trial, SETS), mode)):
             yield from ((number, element in one.lost) for element in sorted(one.acknowledged))
         return
-    # An increment is kept if its sum is its own, and is reached in the end.
+    # An increment is lost if another one returned the same total, or if its total is above the
+    # counter's final value.
     last = {
         op.place: sum(map(int, op.shown or ())) for op in trial.last_reads if op.mode == mode.name
     }
@@ -217,7 +222,7 @@ class Matrix(Experiment):
     def __init__(
         self, faults: Sequence[str] = FAULTS, *, light: bool = False, calm: bool = True
     ) -> None:
-        """Choose among `FAULTS`. The `light` form has half the keys; `calm` adds `CALM`."""
+        """Run these `faults`. `light` halves the keys, and `calm` adds a trial without a fault."""
         self._has_calm = calm
         self._is_light = light
         self._faults = tuple(fault for fault in FAULTS if fault in faults)

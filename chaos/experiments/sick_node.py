@@ -1,4 +1,4 @@
-"""E46: the network of one node crawls. A second trial kills that node, for comparison."""
+"""E46: the links of one node are very slow. A second trial kills that node, for comparison."""
 
 from collections.abc import Sequence
 from random import Random
@@ -19,7 +19,8 @@ from chaos.workloads.redis_clients import REDIS, RedisClients
 from chaos.workloads.registers import Registers
 
 LATENCY_MS: Final = 400
-"""Each way. With much more, the node's handshakes fail, and it is simply down."""
+"""The delay on the slow node's links, in each direction. With much more, its handshakes fail, and
+it simply counts as down."""
 
 FAULT_S: Final = 25.0
 NOTICED_S: Final = 5.0
@@ -38,7 +39,7 @@ AS_QUICK: Final = "requests are about as quick as beside a dead node"
 
 
 def no_worse_than_dead(trials: Sequence[Trial]) -> Findings:
-    """Compares the trials, for each protocol."""
+    """Compare the trial with a slow node to the trial with a dead node, for HTTP and for Redis."""
     if len(trials) < 2:
         return Findings()
     return joined([_compared("HTTP", HTTP, *trials), _compared("Redis", REDIS, *trials)])

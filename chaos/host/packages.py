@@ -18,5 +18,5 @@ def missing() -> list[str]:
 
 
 def has_redis() -> bool:
-    """Whether the lab has its clients of the Redis protocol."""
+    """Whether redis-py is installed, which the lab's Redis clients need."""
     return "redis" not in missing()

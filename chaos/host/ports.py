@@ -28,7 +28,7 @@ _LINK_BLOCKS_MAX: Final = 20
 """A cluster with all its links and probes takes about a hundred ports."""
 
 _NODE_BLOCKS_MAX: Final = 18
-"""A cluster takes three."""
+"""How many port blocks for nodes stay reserved. A cluster takes three: HTTP, peers and Redis."""
 
 
 class _Reservations:
@@ -83,10 +83,10 @@ def free_ports(count: int, *, avoid: Collection[int] = ()) -> tuple[int, ...]:
 
 
 def free_base_port(nodes: int) -> int:
-    """A base port for a local cluster: its blocks for HTTP, peers and Redis are free.
+    """Reserve a base port for a local cluster, such that its HTTP, peer and Redis ports are free.
 
     Raises:
-        MeshError: there is none.
+        MeshError: no such port was found.
     """
     offsets = 0, RPC_PORT_OFFSET, REDIS_PORT_OFFSET
     for base_port in random.sample(_NODE_BLOCKS, len(_NODE_BLOCKS)):

@@ -1,4 +1,4 @@
-"""A method for each verb of `verbs.py`, which the real and the simulated cluster share."""
+"""One method for each kind of fault in `verbs.py`, shared by the real and the simulated cluster."""
 
 from abc import ABC, abstractmethod
 from typing import Generic, TypeVar
@@ -9,11 +9,11 @@ _Fault = TypeVar("_Fault")
 
 
 class FaultCalls(ABC, Generic[_Fault]):
-    """Begins faults. A group of nodes is one text, such as "n1,n2"."""
+    """The methods that inject faults. A group of nodes is one string, such as "n1,n2"."""
 
     @abstractmethod
     def fault(self, words: FaultSpec | str) -> _Fault:
-        """Begin a fault that is given in words, such as "split n1,n2 n3,n4,n5"."""
+        """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
 
     def split(self, *sides: str) -> _Fault:
         """Cut the links between these sides. Nodes that are not named are another side."""
@@ -37,9 +37,9 @@ class FaultCalls(ABC, Generic[_Fault]):
         return self.fault(FaultSpec.of("pause", nodes))
 
     def lose_replies(self, nodes: str) -> _Fault:
-        """These nodes carry out clients' requests, and the connection closes before the reply."""
+        """Make these nodes execute clients' requests, but close the connection before the reply."""
         return self.fault(FaultSpec.of("lose-replies", nodes))
 
     def clock(self, nodes: str, offset_s: float) -> _Fault:
-        """Set the clocks of these nodes so far ahead. Real nodes restart for that."""
+        """Set the clocks of these nodes `offset_s` ahead. Real nodes are restarted for this."""
         return self.fault(FaultSpec.of("clock", nodes, offset_s=offset_s))

@@ -181,16 +181,17 @@ Interval = tuple[float, float]
 
 
 class CapDot(msgspec.Struct, frozen=True, kw_only=True):
-    """One mode under one fault, on the CAP map.
+    """The measured costs of one quorum mode under one fault: a dot in the chart "CAP map".
 
     Attributes:
-        fault: its name; "none" for the quiet cluster.
+        fault: the fault's name; "none" for the trial without a fault.
         unavailable: percent of requests without an answer; None if the mode only had additions.
-        stale: percent of reads that missed an acknowledged write; likewise.
+        stale: percent of reads that missed an acknowledged write; None in the same case.
         lost: percent of acknowledged writes that were lost.
-        requests: those of which `unavailable` speaks, for so many `keys`.
-        additions: the acknowledged writes of which `lost` speaks.
-        unavailable_interval: None, here and for the others, where 0 is promised and was measured.
+        requests: the number of requests behind `unavailable`; they went to `keys` different keys.
+        additions: the number of acknowledged writes behind `lost`.
+        unavailable_interval: the confidence interval of `unavailable`. Each of the three intervals
+            is None if the store guarantees 0 % and 0 % was measured.
     """
 
     mode: str

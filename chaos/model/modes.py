@@ -47,7 +47,7 @@ LINEARIZABLE_NAME: Final = "linearizable"
 
 
 class Mode(msgspec.Struct, frozen=True, kw_only=True):
-    """One choice.
+    """The consistency settings of a client's requests: quorums and conflict resolution.
 
     Attributes:
         r: replicas that must answer a read.
@@ -58,7 +58,7 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
         token: a client sends the session token of its last answer; only with siblings.
         linearizable: the database has `linearizable_reads`; only for ordered Redis databases.
         pr: primaries that must answer a read, even if it is sloppy; not for Redis databases.
-        pw: primaries that must hold a write; likewise.
+        pw: primaries that must hold a write, with the same conditions as `pr`.
     """
 
     r: int

@@ -361,15 +361,15 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "takes"}):
-    """What was run.
+    """The metadata of one run of an experiment.
 
     Attributes:
         experiment: its name, e.g. `half-split`.
-        command: what repeats it.
+        command: the shell command that repeats the run.
         started_at: date and time of day, ISO 8601.
         versions: of the store, the lab's tools and Python.
         trials: names of its trials, in order.
-        simulated: nodes, network and time were those of the simulation.
+        simulated: it ran in the simulation, and not on real processes.
     """
 
     experiment: str

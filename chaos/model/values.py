@@ -72,7 +72,7 @@ class Named:
 
 @lru_cache(maxsize=16)
 def incompressible(size_bytes: int) -> str:
-    """Text that nodes store at their full size, to fill disks and links."""
+    """Text that nodes cannot shrink by compression, for filling disks and links."""
     return b64encode(shake_128(b"text").digest(size_bytes)).decode()[:size_bytes]
 
 

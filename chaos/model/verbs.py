@@ -1,11 +1,11 @@
-"""The faults that users name, in the words that the demo, the fixtures and the files share.
+"""The text syntax of faults, shared by the demo, the pytest fixtures and experiment files.
 
     fault = FaultSpec.parse("split n1,n2").among(["n1", "n2", "n3", "n4", "n5"])
     str(fault)        # split n1,n2 n3,n4,n5
     fault.sentence    # n1 and n2 are cut off from n3, n4 and n5
     fault.call        # split("n1,n2", "n3,n4,n5")
 
-`VERBS` has a row for each verb, from which all these forms follow.
+A fault's first word is its *verb*. `VERBS` has an entry for each, which defines all these forms.
 """
 
 import json
@@ -26,21 +26,22 @@ DELAY_MS_MAX: Final = 5000
 OFFSET_S_MAX: Final = 86_400
 
 LOST_REPLY: Final = links.reset_peer(Stream.DOWNSTREAM)
-"""The connection closes in place of the reply, so that a client without a timeout goes on too."""
+"""The toxic for `lose-replies`. It resets the connection instead of dropping the reply silently, so
+that a client without a timeout does not hang."""
 
 Group = tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class FaultSpec:
-    """One fault, without its time. Making one that means nothing raises `SettingError`.
+    """One fault, without its start and duration. Invalid fields raise `SettingError`.
 
     Attributes:
         verb: a key of `VERBS`.
         groups: the groups of nodes that follow the verb.
-        one_way: of `cut`: only what the first group sends is dropped.
-        delay_ms: of `delay`: in each direction.
-        offset_s: of `clock`: how far it is ahead.
+        one_way: for `cut`: only what the first group sends is dropped.
+        delay_ms: for `delay`: the added latency in each direction.
+        offset_s: for `clock`: how far the nodes' clocks are ahead.
     """
 
     verb: str
@@ -64,12 +65,12 @@ class FaultSpec:
     def of(
         cls, verb: str, *groups: str, one_way: bool = False, delay_ms: int = 0, offset_s: float = 0
     ) -> "FaultSpec":
-        """The fault of a fixture's call, whose groups are texts such as "n1,n2"."""
+        """Create a fault from groups of nodes that are given as strings, such as "n1,n2"."""
         return cls(verb, tuple(map(_names_in, groups)), one_way, delay_ms, offset_s)
 
     @classmethod
     def parse(cls, text: str) -> "FaultSpec":
-        """Parse the form that `str` gives. Raises `SettingError`."""
+        """Parse text such as "cut n1 n2 --one-way", as `str` writes it. Raises `SettingError`."""
         verb, *words = re.sub(r"\s*,\s*", ",", text).replace("--ms=", "--ms ").split() or [""]
         extra, one_way, delay_ms, offset_s = _row_of(verb).extra, False, 0, 0.0
         try:
@@ -99,7 +100,7 @@ class FaultSpec:
 
     @property
     def call(self) -> str:
-        """The call of a fixture's method that makes this fault."""
+        """The Python source of the fixture call that injects this fault, such as `kill("n1")`."""
         extras = {
             "one_way": "one_way=True" * self.one_way,
             "delay_ms": f"delay_ms={self.delay_ms}",
@@ -111,19 +112,19 @@ class FaultSpec:
 
     @property
     def sentence(self) -> str:
-        """What is the case while it lasts, without a full stop."""
+        """The fault in English, such as "n1 is killed", without a full stop."""
         return VERBS[self.verb].sentence(self)
 
     @property
     def nodes(self) -> Group:
-        """All nodes that it names."""
+        """All nodes in the fault's groups."""
         return tuple(node for group in self.groups for node in group)
 
     def among(self, nodes: Collection[str]) -> "FaultSpec":
-        """This fault in a cluster of these nodes: those that a split omits are one more side.
+        """Validate the fault for a cluster of `nodes`. Nodes that a split omits become a new side.
 
         Raises:
-            SettingError: it names another node, or would have no effect.
+            SettingError: the fault names an unknown node, or would have no effect.
         """
         _require_known(self.nodes, nodes)
         rest = tuple(node for node in nodes if node not in self.nodes)
@@ -134,7 +135,7 @@ class FaultSpec:
         return replace(self, groups=(*self.groups, rest)) if rest and self.verb == "split" else self
 
     def ways(self, nodes: Collection[str]) -> frozenset[Way]:
-        """The ways that a split or cut drops, or that a delay slows; none for other verbs."""
+        """The link directions that a split, cut or delay affects; empty for other faults."""
         groups = self.among(nodes).groups
         if self.verb == "delay" and len(groups) == 1:
             return links.split([*groups, nodes])
@@ -143,7 +144,7 @@ class FaultSpec:
     def plans(
         self, nodes: Collection[str], clients: Collection[str] = (), kind: CutKind = CutKind.DROP
     ) -> tuple[FaultPlan, ...]:
-        """What the lab does for it, all at the same time. `lose-replies` needs the `clients`."""
+        """The `FaultPlan`s that together implement this fault. `lose-replies` needs `clients`."""
         return tuple(VERBS[self.verb].plans(self.among(nodes), _Lab(nodes, clients, kind)))
 
 
@@ -157,7 +158,7 @@ class Verb(NamedTuple):
     """A kind of fault.
 
     Attributes:
-        example: shown after a mistake.
+        example: correct usage, shown in the message for a syntax error.
         groups: how many groups of nodes it takes.
         extra: the one other field of `FaultSpec` that it takes, if any.
     """
@@ -248,7 +249,7 @@ VERBS: Final = {
 
 
 def parse_groups(groups: Iterable[str], known: Collection[str]) -> list[list[str]]:
-    """The nodes in texts such as "n1,n2".
+    """Parse groups of nodes, each a string such as "n1,n2", into lists of names.
 
     Raises:
         SettingError: a node is unknown, or named twice.

@@ -1,4 +1,4 @@
-"""Which requests can be answered under a fault, exactly, from where each object lives.
+"""Predicts exactly which requests can be answered under a fault, from each key's preference list.
 
 Relies on what the store does once every node knows whom it reaches; until then requests also fail
 by waiting, and nothing is predicted for that time:
@@ -12,7 +12,7 @@ by waiting, and nothing is predicted for that time:
   only if it is sloppy.
 * W counts distinct nodes that the coordinator reaches, itself among them, and no more than N are
   asked: W=3 cannot be met by two nodes, sloppy or not.
-* PR and PW count the primaries among those nodes.
+* PR and PW count only the primaries among the nodes that answer.
 * A deletion with a context is a write.
 
 `reaches` is about a request *and* its reply: a link on which either is lost does not count.

@@ -30,7 +30,7 @@ def build(
     Raises:
         RecordingError: the directory cannot be written to.
     """
-    # These need the extra `chaos`, and `export` does not.
+    # Imported here: these need the optional packages of the extra `chaos`, and `export` does not.
     from chaos.report.gallery import gallery_of
     from chaos.report.page import page_of
     from chaos.report.style import rules
@@ -48,7 +48,7 @@ def build(
 
 
 def export(judgement: Judgement, directory: Path) -> None:
-    """Write the files for programs. Raises `RecordingError` if that fails."""
+    """Write `summary.json` and `junit.xml`. Raises `RecordingError` if that fails."""
     write(directory / "summary.json", summary_of(judgement))
     write(directory / "junit.xml", junit_of(judgement))
 

@@ -1,7 +1,7 @@
-"""The CAP map in words and as a table. Its picture is in `charts/cap_map.py`.
+"""The costs of each quorum mode under faults (the "CAP map"), as text and as tables.
 
-Stale and lost are columns of their own: the next read may show what this one missed, but a lost
-write never returns.
+`charts/cap_map.py` draws the chart. Stale reads and lost writes have separate columns: a later read
+may show what a stale read missed, but a lost write never returns.
 """
 
 from collections.abc import Callable, Sequence
@@ -21,7 +21,7 @@ LWW: Final = " lww"
 
 
 class Column(NamedTuple):
-    """A cost; `of` gives the percent, or None if it was not measured."""
+    """One column of costs. `of` returns a result's percentage, or None if it was not measured."""
 
     of: Callable[[CapDot], float | None]
     interval_of: Callable[[CapDot], Interval | None]
@@ -60,12 +60,12 @@ COLUMNS: Final = (
 
 
 def under_faults(dots: Sequence[CapDot]) -> list[CapDot]:
-    """The dots that the map shows: those without a fault only if there are no others."""
+    """The results of the trials with a fault; if there are none, those of the fault-free trial."""
     return [dot for dot in dots if dot.fault != QUIET] or list(dots)
 
 
 def quorum_of(dot: CapDot) -> str:
-    """Its mode without the handling of conflicts."""
+    """The name of the result's mode without the suffix for last-write-wins, e.g. `sloppy 2/2`."""
     return dot.mode.removesuffix(LWW)
 
 
@@ -81,7 +81,7 @@ def quorums(dots: Sequence[CapDot]) -> list[str]:
 
 
 def rounded(percent: float | None) -> str:
-    """Whole percents, unless that would show a small cost as none."""
+    """Format as a whole percentage, except below 1 %, so that a small cost is not shown as 0."""
     return number(percent if percent is None or percent < 1 else round(percent), "%")
 
 
@@ -100,7 +100,7 @@ def in_words(dots: Sequence[CapDot]) -> str:
 
 
 def sample_in_words(dots: Sequence[CapDot]) -> str:
-    """What the figures of a row rest on."""
+    """A sentence on the sample size: how many requests and keys each row is based on."""
     asked = [dot for dot in dots if dot.requests] or dots
     keys, requests = fmean(dot.keys for dot in asked), fmean(dot.requests for dot in asked)
     return (
@@ -110,7 +110,7 @@ def sample_in_words(dots: Sequence[CapDot]) -> str:
 
 
 def figure_of(dot: CapDot, column: Column) -> str:
-    """A cost. That of additions names their number, which differs from row to row."""
+    """Format one cost. Lost additions also show their sample size, which differs between rows."""
     has_count = column is COLUMNS[-1] and dot.lost_interval is not None
     return rounded(column.of(dot)) + f" of {dot.additions:,}" * has_count
 
@@ -129,7 +129,7 @@ def _cell(dot: CapDot | None, column: Column) -> str:
 
 
 def tables_of(dots: Sequence[CapDot]) -> list[Table]:
-    """A table for each fault, with the rows of the picture."""
+    """A table for each fault, with the same rows as the chart."""
     shown = under_faults(dots)
     faults = dict.fromkeys(dot.fault for dot in shown)
     return [_table([dot for dot in shown if dot.fault == one], quorums(shown)) for one in faults]

@@ -24,7 +24,7 @@ class Gallery:
 
     @property
     def lead(self) -> Chart | None:
-        """The chart that says most: one that compares choices, or else the first of a trial."""
+        """The chart for the top of the page: one that compares modes, or else a trial's first."""
         comparing = [chart for chart in self.of_run if chart.name != "availability"]
         of_trials = [chart for charts in self.by_trial.values() for chart in charts]
         return next(iter([*comparing, *of_trials, *self.of_run]), None)

@@ -107,7 +107,7 @@ def _picture(chart: Chart) -> _Picture:
 
 
 def _pictures(charts: Iterable[Chart], gallery: Gallery) -> tuple[_Picture, ...]:
-    """Without the one that stands at the top of the page."""
+    """Render the charts, except for the lead chart, which is already at the top of the page."""
     return tuple(_picture(chart) for chart in charts if chart is not gallery.lead)
 
 

@@ -173,7 +173,7 @@ def stacked(
     label: str = "seconds since the trial began",
     names: Sequence[str] = (),
 ) -> Figure:
-    """The rows from top to bottom, on one axis of time, with space for `names` on their left."""
+    """Stack the rows over one shared time axis, with a left margin wide enough for `names`."""
     left_in = max(LEFT_IN, _LETTER_IN * max(map(len, names), default=0))
     height_in = sum(row.height_in + _TITLE_IN for row in rows) + _FOOT_IN
     figure = sheet(height_in)

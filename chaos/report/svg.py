@@ -47,7 +47,7 @@ def svg_of(chart: Chart) -> str:
 
 
 def png_of(chart: Chart, verdict: Verdict | None = None, *, simulated: bool = False) -> bytes:
-    """The same picture, as a file to put elsewhere; headed by the verdict, if it is of a run."""
+    """Render a chart as a standalone PNG, with the run's verdict at the top if one is given."""
     drawn = io.BytesIO()
     with _quietly():
         figure = chart.figure

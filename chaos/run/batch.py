@@ -88,7 +88,7 @@ async def perform(batch: Batch, console: Console) -> Verdict:
 
 
 def simulate(batch: Batch, console: Console) -> Verdict:
-    """As `perform`, in the simulation; not inside an event loop."""
+    """Like `perform`, but in the simulation. Must not be called inside an event loop."""
     from chaos.run import simulating  # imports the whole store, which a real run does not need
 
     orders = batch.orders()
@@ -109,7 +109,7 @@ def _conclude(
     title: str, judgements: Sequence[Judgement], directory: Path, console: Console
 ) -> Verdict:
     if len(judgements) > 1:
-        from chaos.report.overview import build_overview  # needs the extra `chaos`
+        from chaos.report.overview import build_overview  # needs the optional packages
 
         terminal.summarise(console, title, judgements, build_overview(title, judgements, directory))
     return overall(judgement.verdict for judgement in judgements)
@@ -134,7 +134,10 @@ def _make(directory: Path) -> None:
 
 
 def _runs_in(directory: Path) -> tuple[str, list[Path]]:
-    """The name of the set ("" if none) and the runs, for the directory of a set, run or trial."""
+    """Find the runs that a directory of an experiment set, a run or a trial belongs to.
+
+    Returns the name of the set ("" if it is none), and the directories of the runs.
+    """
     if (directory / "take.json").exists():
         return "", [directory.resolve().parent]
     for name in SETS:
@@ -148,7 +151,7 @@ def arguments_of(directory: Path) -> list[str]:
     """The arguments of `dynamo chaos` that repeat a run or a set.
 
     Raises:
-        RecordingError: the directory does not tell.
+        RecordingError: the directory does not record the command.
     """
     name, runs = _runs_in(directory)
     run = read_run(runs[0])

@@ -15,7 +15,7 @@ from dynamo.settings import read_toml
 
 
 def read_experiment(path: Path) -> FromFile:
-    """The experiment in a file. Raises `SettingError`, which names the place of a mistake."""
+    """Load an experiment file. Raises `SettingError`, which says where in the file a mistake is."""
     try:
         text, tables = read_toml(path)
         file = checked(tables)
@@ -29,7 +29,7 @@ def read_experiment(path: Path) -> FromFile:
 
 
 def is_path(name: str) -> bool:
-    """Whether a name is that of a file. No experiment of the lab has a dot or a slash."""
+    """Whether an argument is a file path. No built-in experiment has a dot or slash in its name."""
     return "." in name or "/" in name
 
 
@@ -39,11 +39,11 @@ def named_or_read(name: str) -> Sequence[Experiment]:
 
 
 def copy_in(directory: Path, name: str) -> Path:
-    """Where a run keeps the file of the experiment with this name."""
+    """The path at which a run's directory keeps its copy of the experiment file."""
     return directory / f"{name}.toml"
 
 
 def keep(experiment: Experiment, directory: Path) -> None:
-    """Let `report` and `replay` work when the user's file has changed or is gone."""
+    """Save a user's experiment file with its run, so `report` and `replay` need no original."""
     if isinstance(experiment, FromFile):
         write(copy_in(directory, experiment.name), experiment.text.encode())

@@ -44,7 +44,7 @@ class Bar:
 
     @contextmanager
     def without_estimate(self) -> Iterator[None]:
-        """Show inside the block what is going on, but not how long it will take."""
+        """Show the current activity during the block, without an estimate of the remaining time."""
         with self._bar:
             self._task = self._bar.add_task("", total=None, where="", doing="")
             yield

@@ -50,10 +50,10 @@ _PROBLEMS_MAX: Final = 20
 _T = TypeVar("_T")
 
 Opened = tuple[lab.Lab, tuple[Probe, ...]]
-"""A store that runs, and the tests of the tools that break it."""
+"""A running store, and the results of the probes that check that fault injection works."""
 
 Opener = Callable[[TrialPlan, Path, Callable[[], float]], AbstractAsyncContextManager[Opened]]
-"""Starts the store of a plan, with a directory for its files and the trial's clock."""
+"""Starts the store for a trial plan, given a directory for its files and the trial's clock."""
 
 
 class Progress(Protocol):
@@ -116,7 +116,7 @@ async def run(
 
 
 def begin_run(order: Order, versions: Mapping[str, str], *, simulated: bool = False) -> Run:
-    """Save the head first, so that a run that is interrupted says what it was."""
+    """Save the run's metadata before any trial, so that an interrupted run can be identified."""
     head = Run(
         experiment=order.experiment.name,
         seed=order.seed,

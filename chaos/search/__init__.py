@@ -1,1 +1,1 @@
-"""Searches for the faults that break an application's test, on the simulation."""
+"""Runs an application's test in the simulation, and searches for faults that make it fail."""

@@ -1,6 +1,6 @@
-"""What one run of a test is given, and what came of it. Pure.
+"""The input of one run of a simulated test (`Case`), and its result (`Run`). No IO.
 
-A fault begins at a request and not at a time, since a test that never sleeps is over within
+A fault is scheduled by request number and not by time, since a test that never sleeps ends within
 milliseconds.
 """
 
@@ -15,7 +15,8 @@ from chaos.model.verbs import FaultSpec
 from chaos.simulation.requests import SeenRequest
 
 SEEDS_PER_WORLD: Final = 20
-"""So many seeds share the network's timing, the test's randomness, and a run without faults."""
+"""How many consecutive seeds use the same simulation seed. They differ only in their faults, and
+share the network's timing, the test's randomness, and one baseline run without faults."""
 
 DURATIONS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 3.0, 5.0, 8.0, 15.0)
 
@@ -25,11 +26,12 @@ _TIMED: Final = re.compile(r"(.+) at (\d{1,9}) for (\d{1,9}(?:\.\d+)?)s")
 
 @dataclass(frozen=True, slots=True)
 class TimedFault:
-    """A fault and its time. It ends with the work at the latest.
+    """A fault with its start and duration. It ends at the latest when `under_faults` returns.
 
     Attributes:
-        at: it begins as this request of the work is sent, counted from 1. With 0 it begins before
-            the work, and `lasts_s` counts from when the nodes have noticed it.
+        at: the fault begins when the request with this number is sent inside `under_faults`,
+            counted from 1. With 0 it begins before the first, and `lasts_s` counts from when the
+            nodes have noticed it.
     """
 
     spec: FaultSpec
@@ -42,14 +44,14 @@ class TimedFault:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """All that decides a run."""
+    """The seed and the faults, which together determine one run of a test."""
 
     seed: int
     faults: tuple[TimedFault, ...] = ()
 
     @property
     def world(self) -> int:
-        """The seed of the simulation."""
+        """The seed of the simulated cluster, which `SEEDS_PER_WORLD` cases share."""
         return self.seed // SEEDS_PER_WORLD
 
     def __str__(self) -> str:
@@ -57,7 +59,7 @@ class Case:
 
 
 def parse_replay(text: str) -> tuple[Case, str]:
-    """The case and the digest in what `Run.replay` gives. Raises `SettingError`."""
+    """Parse a value of `--dynamo-replay` into its case and trace digest. Raises `SettingError`."""
     whole = _REPLAY.fullmatch(text.strip())
     parts = whole[2].split(";") if whole and whole[2].strip() else []
     found = [timed for part in parts if (timed := _TIMED.fullmatch(part.strip()))]
@@ -69,20 +71,20 @@ def parse_replay(text: str) -> tuple[Case, str]:
 
 @dataclass(slots=True)
 class Span:
-    """When a fault was in force, drawn or made by the test itself."""
+    """The time during which a fault was active, whether the search or the test injected it."""
 
     spec: FaultSpec
     from_s: float
     until_s: float = math.inf
 
     def meets(self, request: SeenRequest) -> bool:
-        """Whether the request was under way then, and needed a node or link that it affects."""
+        """Whether the request overlapped the fault in time, and needed an affected node or link."""
         if request.sent_s > self.until_s or (request.ended_s or math.inf) <= self.from_s:
             return False
         if self.spec.verb == "lose-replies":
             return request.node in self.spec.nodes
         if not request.primaries and request.is_answered:
-            return True  # it may have needed any node
+            return True  # its primaries are unknown, so it may have needed any node
         needed = {request.node, request.beside, *request.primaries}
         touched = sum(not needed.isdisjoint(group) for group in self.spec.groups)
         return touched >= min(len(self.spec.groups), 2)
@@ -90,16 +92,17 @@ class Span:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
-    """What happened in one run. Times are those of the simulation.
+    """The result of one run of a test. All times are virtual.
 
     Attributes:
-        requests: all, in the order in which they were sent.
-        work: those that were sent inside `under_faults`, by which `TimedFault.at` counts.
-        works_s: when each call of `under_faults` began its work, and when that ended.
-        recoveries: when the cluster was whole again, and how many hints that took.
+        requests: all requests of the test, in the order in which they were sent.
+        work: the requests that were sent inside `under_faults`; `TimedFault.at` counts these.
+        works_s: for each call of `under_faults`, when its coroutines began and ended.
+        recoveries: for each recovery from faults, when it ended and how many hints were delivered.
         error: what the test raised.
-        place: the kind of that error, and the lines of the application that it passed.
-        digest: of all bytes and their times, up to the end of the test.
+        place: the error's type and the application's lines in its traceback. Two runs with equal
+            values count as the same failure.
+        digest: a hash of all network traffic and its timing, up to the end of the test.
     """
 
     case: Case
@@ -116,10 +119,10 @@ class Run:
 
     @property
     def replay(self) -> str:
-        """The value of `--dynamo-replay`."""
+        """The value for `--dynamo-replay` that repeats this run."""
         return f"{self.case} #{self.digest}"
 
     @property
     def met(self) -> list[SeenRequest]:
-        """The requests that met a fault."""
+        """The requests that a fault may have affected; see `Span.meets`."""
         return [one for one in self.requests if any(span.meets(one) for span in self.spans)]

@@ -1,4 +1,4 @@
-"""What `dynamo_simulation` gives a test: the verbs of real nodes, and `under_faults`."""
+"""The value of the fixture `dynamo_simulation`: methods that inject faults, and `under_faults`."""
 
 import asyncio
 import inspect
@@ -22,7 +22,7 @@ from dynamo.credentials import NO_LOGIN
 
 
 class SimulatedFault:
-    """A fault in force. `await` waits until the nodes have noticed; `async with` also ends it."""
+    """An active fault. `await` waits until the nodes have noticed it; `async with` also ends it."""
 
     def __init__(self, control: WorldControl, spec: FaultSpec) -> None:
         self._control = control
@@ -43,14 +43,15 @@ class SimulatedFault:
         raise SettingError(f"write `async with dynamo_simulation.{self._span.spec.call}:`")
 
     def __exit__(self, *_: object) -> None:
-        """Python asks for it before it calls `__enter__`."""
+        """Never called, but `with` needs it to exist before `__enter__` can raise its error."""
 
 
 class Injector:
-    """Begins and ends the drawn faults of a run, as the work sends its requests.
+    """Begins and ends the scheduled faults of a run, as the test sends its requests.
 
     Attributes:
-        work, works_s: see `Run`.
+        work: the requests that were sent inside `under_faults`.
+        works_s: for each call of `under_faults`, when its coroutines began and ended.
     """
 
     def __init__(
@@ -65,7 +66,7 @@ class Injector:
         self._is_running = False
 
     async def run(self, work: Sequence[Awaitable[Any]]) -> list[Any]:
-        """Await the work under the faults, and then the recovery."""
+        """Await the coroutines while injecting the faults, then wait for the cluster to recover."""
         __tracebackhide__ = True
         if self._is_running:
             raise SettingError("under_faults runs already; give all the work to one call of it")
@@ -87,12 +88,12 @@ class Injector:
         self.works_s.append((began_s, math.inf))
         self._end_later(early)
         self._log.on_sent = self._on_sent
-        # A single piece runs in the test's task, so that its traceback shows where it hangs.
+        # A single coroutine runs in the test's own task, so that a traceback shows where it hangs.
         tasks = [asyncio.ensure_future(one) for one in work] if len(work) > 1 else []
         try:
             return await asyncio.gather(*tasks) if tasks else [await work[0]]
         except BaseException:
-            # The test may expect this error, and go on.
+            # End all faults, because the test may catch this error and continue.
             self._control.faults.end(VERBS)
             self._follow()
             raise
@@ -130,9 +131,10 @@ class Injector:
 
 
 class SimulatedCluster(FaultCalls[SimulatedFault]):
-    """The nodes n1, n2, ... on virtual time. A group of nodes is one text, such as "n1,n2".
+    """The nodes n1, n2, ... on virtual time. A group of nodes is one string, such as "n1,n2".
 
-    Faults add up. Await a verb, or use it with `async with`, which ends its fault with the block.
+    Several faults can be active at once. Await a fault method, or use it in `async with`, which
+    ends the fault when the block exits.
     """
 
     def __init__(
@@ -158,18 +160,19 @@ class SimulatedCluster(FaultCalls[SimulatedFault]):
         return Client([self.url(node) for node in self._named(*nodes)], **NO_LOGIN)
 
     def sync_client(self, *_nodes: str) -> NoReturn:
-        """Raises `SettingError`: only real nodes can serve one."""
+        """Always raises `SettingError`, since a blocking client needs real nodes."""
         raise SettingError("a blocking client cannot run on virtual time; use dynamo_cluster")
 
     def beside(self, node: str) -> AbstractContextManager[None]:
-        """Connections that are opened in this block reach only the nodes that this node reaches.
+        """Put the block's new connections on this node's side of any split or cut.
 
-        That holds also for the tasks and servers that start in the block.
+        They reach only the nodes that this node reaches. The same holds for the tasks and servers
+        that start in the block.
         """
         return self._app.beside(self._one(node))
 
     def under_faults(self, *work: Awaitable[Any]) -> Coroutine[Any, Any, Any]:
-        """Run coroutines side by side under the faults of this run.
+        """Run coroutines concurrently under the faults of this run.
 
         Returns:
             The result of the coroutine, or a list for several; once all faults have ended, the
@@ -200,11 +203,14 @@ class SimulatedCluster(FaultCalls[SimulatedFault]):
         return results if len(work) > 1 else results[0]
 
     def fault(self, words: FaultSpec | str) -> SimulatedFault:
-        """Begin a fault that is given in words, such as "split n1,n2 n3,n4,n5"."""
+        """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
         return SimulatedFault(self._control, FaultSpec.parse(str(words)))
 
     def heal(self, source: str = "", target: str = "") -> Awaitable[None]:
-        """End the faults between two groups, of one, or all. It starts and resumes no node."""
+        """End the faults between `source` and `target`, all faults of `source`, or by default all.
+
+        Killed and paused nodes stay so until `start`.
+        """
         self._control.faults.heal(source, target, self.nodes)
         return asyncio.create_task(self._control.repaired())
 

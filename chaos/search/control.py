@@ -1,4 +1,4 @@
-"""Breaks and repairs the nodes of a world, as `breakable/control.py` does real ones."""
+"""Injects and heals faults in a simulated cluster, as `breakable/control.py` does in a real one."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -22,12 +22,12 @@ _LOOK_S: Final = 0.1
 
 
 class WorldControl:
-    """Change `faults`, and call `follow`.
+    """The faults of a simulated cluster. Change `faults`, then call `follow` to apply them.
 
     Attributes:
-        faults: those that should be in force.
-        spans: of all faults so far.
-        recoveries: see `Run`.
+        faults: the faults that should be active.
+        spans: when each fault so far began and ended.
+        recoveries: for each call of `recovered`, when it ended and how many hints were delivered.
     """
 
     def __init__(self, world: World) -> None:
@@ -41,20 +41,21 @@ class WorldControl:
         self._delivered = 0
 
     def begin(self, spec: FaultSpec) -> Span:
-        """Add a fault, whose key in `faults` is the `id` of its span. Raises `SettingError`."""
+        """Add a fault to `faults`, under the key `id(span)`. Raises `SettingError` if invalid."""
         span = Span(spec.among(self._world.names), self._world.loop.time())
         self.faults.begin(id(span), spec, self._world.names)
         self.spans.append(span)
         return span
 
     async def follow(self) -> None:
-        """Bring the links and the nodes in line with the faults."""
+        """Apply `faults` to the simulated links and nodes, and undo the faults that have ended."""
         for span in self.spans:
             if id(span) not in self.faults:
                 span.until_s = min(span.until_s, self._world.loop.time())
         async with self._lock:
             wanted = dict(self._plans())
-            for key, plan in wanted.items():  # first, so that no link opens in between
+            # Begin new faults before ending old ones, so that no cut link opens in between.
+            for key, plan in wanted.items():
                 if key not in self._held:
                     self._held[key] = AsyncExitStack()
                     await self._held[key].enter_async_context(self._breaker.broken(plan))
@@ -73,12 +74,12 @@ class WorldControl:
                 yield alone, alone.plans(self._world.names, [CLIENT])[0]
 
     async def noticed(self) -> None:
-        """`follow`, and wait until every node's failure detector agrees."""
+        """Apply the faults, and wait until every node's failure detector reflects them."""
         await self.follow()
         await self._until(self._have_noticed, "the nodes have not noticed the change")
 
     async def repaired(self) -> None:
-        """As `noticed`, and wait for the hints that can travel."""
+        """Like `noticed`, and also wait until all hints for reachable nodes are delivered."""
         await self.noticed()
         await self._until(self._are_hints_delivered, "hints still wait")
 

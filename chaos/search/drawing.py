@@ -1,4 +1,4 @@
-"""Draws the faults of a seed, aimed at the requests of the run without faults. Pure."""
+"""Draws random faults for a seed, aimed at the requests seen in the fault-free run. No IO."""
 
 import random
 from collections.abc import Callable, Collection, Sequence
@@ -10,20 +10,25 @@ from chaos.simulation.requests import SeenRequest
 
 _BEFORE_WORK_SHARE: Final = 0.2
 _BRIEF_SHARE: Final = 0.15
-"""Of faults that last only for the next few requests. The others outlast timeouts and detection."""
+"""The fraction of faults that last only for the next few requests; the others outlast timeouts and
+failure detection. For `lose-replies` it is the fraction of long faults."""
 
 _LONG_S: Final = (2.0, 2.0, 3.0, 5.0, 5.0, 8.0, 15.0)
 _SPLIT_S: Final = (5.0, 5.0, 8.0)
-"""Both sides go on only once the nodes have noticed the split."""
+"""The durations of a long split. Both sides make progress only after the nodes have noticed it."""
 
 _ALL_S_MAX: Final = 8.0
-"""Once the faults of a seed last this long, further ones are brief. Virtual time costs CPU."""
+"""Once the faults of a seed last this long in total, further faults are brief, because simulating
+virtual time costs CPU."""
 
 _OFFSETS_S: Final = (-300, -30, -5, 5, 30, 300)
 
 
 class _Aim(NamedTuple):
-    """A request to aim at, with its node and primaries. `asked` has the nodes of all requests."""
+    """The request that a fault should hit: the `node` it was sent to, and its key's `primaries`.
+
+    `nodes` is the whole cluster, and `asked` has the nodes that received any request.
+    """
 
     rng: random.Random
     nodes: Sequence[str]
@@ -38,7 +43,7 @@ class _Aim(NamedTuple):
         return [node for node in self.nodes if node not in names]
 
     def victims(self) -> Group:
-        """The node that is asked, or some primaries of the key."""
+        """Draw the nodes to break: the node that gets the request, or some primaries of its key."""
         if self.rng.random() < 0.5:
             return (self.node,)
         return self.group(self.rng.sample(self.primaries, self.rng.randint(1, len(self.primaries))))
@@ -49,12 +54,13 @@ class _Aim(NamedTuple):
 
 
 def _separate_clients(aim: _Aim) -> FaultSpec:
-    """Two nodes that clients use end up on two sides, which are both large enough to write."""
+    """A split into about equal halves, which separates two nodes that clients send to."""
     other = aim.rng.choice([node for node in aim.asked if node != aim.node] or aim.but(aim.node))
     rest = aim.but(aim.node, other)
     count = (len(rest) + aim.rng.randint(0, 1)) // 2
     sides = [[aim.node, *aim.rng.sample(rest, count)] for _ in range(4)]
-    # A careful client does not update a key without a primary, so each side should have one.
+    # Prefer a split with a primary on each side, since a careful client does not update a key
+    # without reaching one.
     return aim.split(max(sides, key=lambda side: 0 < len({*side} & {*aim.primaries}) < 3))
 
 
@@ -91,13 +97,13 @@ _KINDS: Final[Sequence[tuple[str, int, Callable[[_Aim], FaultSpec]]]] = (
     ("delay", 1, _delay),
     ("clock", 1, _clock),
 )
-"""The verb, the weight, and how it is aimed."""
+"""For each kind of random fault: its verb, its relative probability, and its generator."""
 
 
 def draw(
     seed: int, work: Sequence[SeenRequest], nodes: Sequence[str], verbs: Collection[str]
 ) -> Case:
-    """Up to three faults of different kinds. The fewer requests the work has, the fewer faults."""
+    """Draw up to three faults of different kinds; fewer if `work` has few requests."""
     rng = random.Random(f"faults/{seed}")
     asked = sorted({request.node for request in work})
     kinds = [kind for kind in _KINDS if kind[0] in verbs]

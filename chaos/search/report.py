@@ -1,4 +1,4 @@
-"""Says what a search found: the faults, the requests that met them, and how to replay it. Pure."""
+"""Formats the result of a fault search: the faults, the affected requests, and how to replay."""
 
 import shlex
 import textwrap
@@ -22,7 +22,7 @@ WHY_RUNS_DIFFER: Final = (
 
 
 def failure_report(finding: Finding, tally: Tally, test_id: str, *, is_known: bool = False) -> str:
-    """The text that follows pytest's traceback. `is_known`: an earlier session has found it."""
+    """The text after pytest's traceback. `is_known` means that an earlier pytest run found it."""
     run = finding.run
     parts = [
         _wrapped(_headline(finding, tally, is_known)),
@@ -37,14 +37,14 @@ def failure_report(finding: Finding, tally: Tally, test_id: str, *, is_known: bo
 
 
 def tally_line(tally: Tally) -> str:
-    """What a search that passed has shown."""
+    """The summary line of a search that found no failure: how many seeds and requests it tried."""
     met = pluralize(tally.requests, "request")
     missed = f"; {tally.missed} more did not count, as none did there" * bool(tally.missed)
     return f"{pluralize(tally.passed, 'seed')} passed, in which {met} met a fault{missed}"
 
 
 def trace_note(run: Run, digest: str) -> str:
-    """Whether a replay went as the run that printed it; nothing if no digest was given."""
+    """A note on whether a replay's trace matches the original's `digest`; "" without a digest."""
     if digest in ("", run.digest):
         return "Its trace is the recorded one." * bool(digest)
     return _wrapped(
@@ -104,7 +104,7 @@ def _seconds(seconds: float) -> str:
 
 class _Row(NamedTuple):
     at_s: float
-    rank: int  # among the rows of one instant
+    rank: int  # orders the rows that have the same time
     text: str
     request: SeenRequest | None = None
     mark: str = ""
@@ -150,7 +150,10 @@ def _event_rows(run: Run) -> Iterator[_Row]:
 
 
 def _request_rows(run: Run) -> Iterator[_Row]:
-    """The requests that met a fault, their neighbours, and the last ones; the rest as counts."""
+    """Timeline rows for the requests that a fault affected, their neighbours, and the last ones.
+
+    The other requests are only counted.
+    """
     requests = run.requests
     met = [at for at, one in enumerate(requests) if any(span.meets(one) for span in run.spans)]
     shown = {*met[:_MET_AT_EACH_END], *met[-_MET_AT_EACH_END:], len(requests) - 1}

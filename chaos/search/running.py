@@ -1,4 +1,4 @@
-"""Runs a test once, in a world of its own."""
+"""Runs a test once, against a new simulated cluster."""
 
 import asyncio
 import logging
@@ -29,11 +29,12 @@ from chaos.simulation.world import Options, World, unhurried
 Test = Callable[[SimulatedCluster], Awaitable[object]]
 
 _PARTITIONS: Final = 64
-"""As in `dynamo_cluster`, so that a key has the same primaries there."""
+"""The same partition count as in `dynamo_cluster`, so that a key has the same primaries in both."""
 
 _DIGEST_CHARS: Final = 8
 _SPARE_S: Final = 120.0
-"""For the start of the nodes, and for a test that delays its cancellation."""
+"""Virtual time allowed beyond the test's timeout: for the nodes to start, and for a test that is
+slow to react to its cancellation."""
 
 _LIBRARIES: Final = (
     *(str(Path(package.__file__ or "").parent) + "/" for package in (chaos, dynamo)),
@@ -54,7 +55,7 @@ class Hang(Exception):
 
 
 def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
-    """Run the test under the faults of a case. What it raises is in the result.
+    """Run the test under the faults of a case. Its exception is returned in `Run.error`.
 
     Raises:
         SettingError: the test needs something that the simulation does not have.
@@ -66,9 +67,9 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
     def on_unheard(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
         if error is None or isinstance(error, Exception | asyncio.CancelledError):
-            loop.default_exception_handler(context)  # it logs, as in any other test
+            loop.default_exception_handler(context)  # only logs, as in any other test
         else:
-            interruptions.append(error)  # pytest-timeout raises in whatever code runs
+            interruptions.append(error)  # e.g. pytest-timeout, which raises in any running code
 
     async def main(loop: VirtualLoop) -> Run:
         loops.append(loop)
@@ -108,7 +109,7 @@ async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run
                 cluster.require_awaited()
         except (KeyboardInterrupt, SystemExit, GeneratorExit):
             raise
-        except BaseException as raised:  # pytest's own failures are no `Exception`
+        except BaseException as raised:  # pytest's own failures do not derive from `Exception`
             error = raised
             if limit.expired():
                 error = Hang(f"the test still waits here after {timeout_s:.0f} s of virtual time")
@@ -117,7 +118,8 @@ async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run
             case=case,
             began_s=began_s,
             ended_s=world.loop.time(),
-            # Copies, since the end of the world closes their connections.
+            # Copied, because stopping the simulation closes the connections, which changes the
+            # originals.
             requests=sorted(map(replace, log.requests), key=lambda request: request.sent_s),
             work=[*map(replace, injector.work)],
             works_s=injector.works_s,
@@ -131,9 +133,9 @@ async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run
 
 @contextmanager
 def _unheard_errors_raised(world: World) -> Iterator[None]:
-    """Raises what ended a task or callback of the application, if nobody has retrieved it.
+    """After the block, raise any unretrieved exception of an application's task or callback.
 
-    asyncio would only log that, and the log of a run that passes is not shown.
+    asyncio would only log the exception, and the log of a passing run is not shown.
     """
     __tracebackhide__ = True
     loop, create, report = world.loop, world.loop.create_task, world.loop.call_exception_handler
@@ -157,7 +159,8 @@ def _unheard_errors_raised(world: World) -> Iterator[None]:
         yield
     errors += [task.exception() for task in tasks if task._log_traceback]
     for error in errors:
-        if error is not None and _place_of(error)[1:]:  # else it is a library's own affair
+        # Ignore errors whose traceback has only library code.
+        if error is not None and _place_of(error)[1:]:
             error.add_note("This ended a task or callback, and nobody retrieved it.")
             raise error
 
@@ -172,7 +175,7 @@ def _place_of(error: BaseException) -> tuple[str, ...]:
 
 
 def _own_lines(frames: Iterable[traceback.FrameSummary]) -> list[str]:
-    """Those of the application and its test."""
+    """`file:line` of each frame that belongs to the application or its test, and not a library."""
     return [
         f"{Path(frame.filename).name}:{frame.lineno}"
         for frame in frames
@@ -196,7 +199,7 @@ def _why_not_simulated(escape: Escaped) -> str:
 
 @contextmanager
 def _nodes_silent() -> Iterator[None]:
-    """The nodes' warnings about each fault would bury what the application logs."""
+    """Silence the nodes' warnings about each fault, which would bury the application's logs."""
     log = logging.getLogger("dynamo")
     level = log.level
     log.setLevel(logging.CRITICAL)

@@ -1,4 +1,4 @@
-"""The search: the test without faults, then under those of each seed, until it fails."""
+"""The fault search: runs a test without faults, then with each seed's faults, until it fails."""
 
 import math
 from collections.abc import Callable, Sequence
@@ -12,20 +12,21 @@ from chaos.search.drawing import draw
 from chaos.search.shrinking import shrink
 
 _TRIES_PER_SEED: Final = 3
-"""A seed whose faults met no request does not count, and a further one takes its place."""
+"""The search tries up to this many times the requested number of seeds, because a seed whose faults
+affected no request does not count."""
 
 _FAULTS_COST_S_MAX: Final = 120.0
-"""A run may take so much longer than three times the run without faults."""
+"""The timeout of a run with faults is at most this plus three times the fault-free run's time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchSettings:
-    """What the marker and the options say.
+    """The settings from the marker `dynamo_faults` and from pytest's command line.
 
     Attributes:
-        faults: the verbs that are drawn.
+        faults: the kinds of fault to draw from.
         timeout_s: the virtual time that a run may take.
-        keeps_going: it runs all seeds, to count those that fail.
+        keeps_going: continue after a failure, to count all failing seeds.
     """
 
     seeds: int = 20
@@ -43,13 +44,13 @@ class SearchSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """A failure.
+    """A failure that the search found, after shrinking.
 
     Attributes:
-        run: the simplest that fails.
-        drawn: the case from which it was shrunk.
-        repeats: it ran twice, with the same trace and failure.
-        fails_throughout: it also fails if its faults last for all of the work.
+        run: the simplest failing run.
+        drawn: the original case, before shrinking.
+        repeats: a second run gave the same trace and the same failure.
+        fails_throughout: the test also fails if the faults last for the whole of `under_faults`.
     """
 
     run: Run
@@ -60,7 +61,10 @@ class Finding:
 
 @dataclass(slots=True)
 class Tally:
-    """Counts seeds, and the requests that met their faults."""
+    """The counts of a search: seeds that `passed`, `failed`, or `missed` every request.
+
+    `requests` counts the requests that faults affected in the seeds that passed.
+    """
 
     passed: int = 0
     missed: int = 0
@@ -69,30 +73,30 @@ class Tally:
 
 
 class Search:
-    """Searches one test. Its methods raise `SettingError` if the test cannot be searched."""
+    """The fault search for one test. Methods raise `SettingError` if the test is unsuitable."""
 
     def __init__(self, run: Callable[[Case, float], Run], settings: SearchSettings) -> None:
-        """`run` runs a case with a timeout."""
+        """`run` runs the test once, given a case and a timeout in virtual seconds."""
         self.tally = Tally()
         self._run_within = run
         self._settings = settings
         self._calm: Run | None = None
 
     def calm(self, seed: int) -> Run:
-        """The run without faults in the world of this seed."""
+        """The fault-free baseline run for this seed. Seeds with the same `Case.world` share it."""
         if self._calm is None or self._calm.case.world != Case(seed).world:
             self._calm = self._run_within(Case(seed), self._settings.timeout_s)
         return self._calm
 
     def run(self, case: Case) -> Run:
-        """Run a case, after the run without faults, which also fills caches and imports modules."""
+        """Run a case. Its fault-free baseline runs first, which also warms caches and imports."""
         calm, timeout_s = self.calm(case.seed), self._settings.timeout_s
         if case.faults:
             timeout_s = min(timeout_s, 3 * (calm.ended_s - calm.began_s) + _FAULTS_COST_S_MAX)
         return self._run_within(case, math.ceil(timeout_s))
 
     def first_failure(self) -> Run | None:
-        """Run the seeds."""
+        """Run the test with each seed's faults. Returns the first failing run, or None."""
         settings, tally, first = self._settings, self.tally, None
         for tried in range(settings.seeds * _TRIES_PER_SEED):
             calm = self.calm(seed := settings.first_seed + tried)
@@ -119,7 +123,7 @@ class Search:
         )
 
     def examine(self, failed: Run, *, shrinks: bool = True) -> Finding:
-        """Shrink a failure, and run it once more. That run is the last, so its output remains."""
+        """Shrink a failing case, and run it again last, so that pytest shows that run's output."""
         runs = {failed.case: failed}
 
         def fails_alike(case: Case) -> bool:
@@ -128,7 +132,7 @@ class Search:
             return case in runs
 
         if failed.case.faults and fails_alike(calm_case := Case(failed.case.seed)):
-            # It has passed without faults, so an earlier run has left something behind.
+            # The test passed without faults before, so an earlier run must have left state behind.
             return Finding(run=runs[calm_case], drawn=calm_case, repeats=False)
         case = shrink(failed.case, fails_alike) if shrinks else failed.case
         throughout = False

@@ -1,4 +1,4 @@
-"""Makes the faults of a failed run fewer, smaller and shorter, while it fails alike. Pure."""
+"""Shrinks a failing case to fewer, smaller and shorter faults that cause the same failure."""
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
@@ -12,7 +12,7 @@ Faults = tuple[TimedFault, ...]
 
 
 def shrink(case: Case, fails: Callable[[Case], bool]) -> Case:
-    """The simplest case found for which `fails` holds. It is asked once about each."""
+    """The simplest case found for which `fails` is true. `fails` is called once per candidate."""
     known = {case.faults: True}
 
     def holds(faults: Faults) -> bool:
@@ -38,7 +38,8 @@ def _fewer(faults: Faults) -> Iterator[Faults]:
     if len(faults) < 2:
         return
     yield from combinations(faults, 1)
-    # Without the others a fault meets other requests, or too few. Give it their time.
+    # Alone, a fault may hit other requests, or too few. So also try each fault with the longest
+    # duration, from the start of each fault and from the very beginning.
     for fault in faults:
         for at in dict.fromkeys((*(one.at for one in faults), 0)):
             yield (replace(fault, at=at, lasts_s=DURATIONS_S[-1]),)

@@ -1,1 +1,1 @@
-"""Whole clusters of the real nodes on virtual time: a loop, a network and machines, from a seed."""
+"""Deterministic simulation of clusters: real node code on a virtual clock, network and disks."""

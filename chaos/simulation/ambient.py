@@ -1,8 +1,9 @@
-"""Gives unchanged code the clocks and the randomness of a world.
+"""Redirects the standard library's clocks and randomness to the simulation, for application code.
 
-The seal refuses these functions, since a node gets them as arguments. An application calls them
-directly. time-machine replaces the wall clock in C, which reaches `datetime.now`. The other
-functions are replaced in their modules, and in each module that has imported them by name.
+Normally these functions raise inside a simulation (`seal.py`), since a node gets its clock and
+randomness as arguments. But an application calls them directly. time-machine replaces the wall
+clock at the C level, which also covers `datetime.now`. The other functions are replaced in their
+modules, and in each module that has imported them by name.
 """
 
 import os
@@ -20,7 +21,7 @@ import time_machine
 from chaos.simulation.world import EPOCH_MS, World
 
 _UPTIME_S: Final = 1000.0
-"""Where the monotonic clocks begin. Code takes 0 for "never"."""
+"""The initial value of the simulated monotonic clocks. Not 0, which code often uses for "never"."""
 
 _in_force = threading.local()
 
@@ -28,7 +29,10 @@ _in_force = threading.local()
 def _stand_in(
     original: Callable[..., Any], simulated: Callable[..., object]
 ) -> Callable[..., object]:
-    """A module that is imported during one run keeps this, so it must serve later runs too."""
+    """A function that calls `simulated` during a simulation, and `original` otherwise.
+
+    It decides at each call, because a module that is imported during one run keeps the function.
+    """
 
     def stand_in(*args: object) -> object:
         return simulated(*args) if hasattr(_in_force, "loop") else original(*args)
@@ -48,7 +52,8 @@ _SIMULATED: Final[dict[Any, Callable[..., object]]] = {
 }
 _STAND_INS: Final = {id(real): _stand_in(real, ours) for real, ours in _SIMULATED.items()}
 
-# As they are outside the seal. The functions of `random` share a generator, which gets a seed.
+# (owner, name, value) of the functions that replace the raising guards of `seal.py`. The functions
+# of `random` are the originals, since `ambient` seeds their shared generator.
 _UNSEALED: Final[list[tuple[object, str, object]]] = [
     *((time, name, getattr(time, name)) for name in ("time", "time_ns")),
     *((random, name, getattr(random, name)) for name in random.__all__),
@@ -78,7 +83,7 @@ def replaced(owner: object, name: str, value: object) -> Iterator[None]:
 
 @contextmanager
 def ambient(world: World) -> Iterator[None]:
-    """Until the block ends, time in this thread is the world's, and randomness is its seed's."""
+    """Inside the block, this thread's clocks and randomness come from the simulation `world`."""
     rng = world.rng("application")
 
     def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:  # noqa: ANN401

@@ -1,13 +1,14 @@
-"""Runs unchanged asyncio code as an application beside the nodes of a world.
+"""Runs unchanged asyncio code as an application against a simulated cluster.
 
     serve_clients(world)
     await world.start_all()
     with application(world) as app, app.on("client"):
         async with Client([url("n1")]) as client: ...
 
-The loop's functions for connections and servers lead into the simulated network, so any library
-that is built on them works. A socket object can be made and bound, which aiohttp does before it
-hands one to the loop, but it never carries a byte. Threads and other addresses raise `Escaped`.
+The loop's functions for connections and servers are redirected to the simulated network, so any
+library that is built on them works. A socket object can be made and bound, which aiohttp does
+before it hands one to the loop, but it never carries a byte. Threads and other addresses raise
+`Escaped`.
 """
 
 import asyncio
@@ -32,7 +33,7 @@ from dynamo.core.ids import Address
 from dynamo.rpc.wire import ProtocolFactory
 
 CLIENT: Final = "client"
-"""The host on which an application runs unless it says otherwise."""
+"""The name of the simulated host on which application code runs by default."""
 
 _LOOPBACK: Final = "127.0.0.1"
 _OWN_NAMES: Final = frozenset({_LOOPBACK, "localhost", "::1", "0.0.0.0", "::", "", None})
@@ -43,11 +44,12 @@ _host_name: ContextVar[str] = ContextVar("host", default=CLIENT)
 
 
 class Application:
-    """The hosts of an application. They share one loopback interface for its own servers.
+    """The simulated hosts of an application. They share one loopback interface for its servers.
 
     Attributes:
-        watch: is called before a node is dialled, with its address and the node beside the caller,
-            if any. It returns a tap for the connection, which is closed if the attempt fails.
+        watch: called before each connection to a node, with the node's address and the node given
+            to `beside` ("" if none). It returns a `Tap` that observes the connection, and is also
+            told if connecting fails.
     """
 
     def __init__(self, world: World) -> None:
@@ -67,7 +69,7 @@ class Application:
 
     @contextmanager
     def beside(self, node: str) -> Iterator[None]:
-        """As `on`, for a host that reaches only what this node reaches."""
+        """Like `on`, for a host that is on this node's side of any split or cut."""
         host = self._world.network.host(f"{CLIENT}-at-{node}")
         host.follows = (CLIENT, node)
         with self.on(host.name):
@@ -80,7 +82,7 @@ class Application:
             network.boot(Process(self._world.loop, host.name))
         return host
 
-    # -- in the place of the loop's methods ------------------------------------------------------
+    # -- replacements for the event loop's methods -----------------------------------------------
 
     async def create_connection(
         self,
@@ -146,12 +148,12 @@ class Application:
         return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", address)]
 
     async def sock_connect(self, sock: socket.socket, address: tuple[Any, ...]) -> None:
-        self._addresses[sock] = Address(*address[:2])  # `create_connection` dials it
+        self._addresses[sock] = Address(*address[:2])  # `create_connection` connects later
 
     def run_in_executor(
         self, _executor: object, work: Callable[..., object], *args: object
     ) -> asyncio.Future[object]:
-        """A node's threads only compute, so their work is done at once."""
+        """Run a node's function inline, since it only computes. Applications get no threads."""
         process = process_in(None)
         if process is None or process.name not in self._world.machines:
             raise self._world.loop.seal.refuse("a thread")
@@ -160,7 +162,7 @@ class Application:
         return done
 
     def replacements(self) -> Iterator[tuple[object, str, object]]:
-        """The attributes that lead a program here: owner, name and new value."""
+        """The patches that redirect networking to the simulation, as (owner, attribute, value)."""
         loop = self._world.loop
         for method in (
             self.create_connection,
@@ -184,7 +186,8 @@ class Application:
                 name,
                 loop.seal.guard(f"socket.{name}", getattr(socket.socket, name)),
             )
-        # These two resolvers do not ask the loop: one has threads, and aiohttp prefers aiodns.
+        # Replace the two resolvers that bypass the loop's `getaddrinfo`: `NameResolver` uses
+        # threads, and aiohttp's default prefers aiodns.
         yield (
             NameResolver,
             "resolve",
@@ -195,7 +198,7 @@ class Application:
 
 @contextmanager
 def application(world: World) -> Iterator[Application]:
-    """Until the block ends, the network, clocks and randomness of this thread are the world's."""
+    """Inside the block, this thread uses the simulation's network, clocks and randomness."""
     app = Application(world)
     with ExitStack() as undo:
         undo.enter_context(ambient(world))

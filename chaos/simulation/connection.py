@@ -39,7 +39,7 @@ _OF_NO_PROCESS = Context()
 
 
 class Tap(Protocol):
-    """Watches one end of a connection."""
+    """Observes the bytes that one end of a connection sends and receives, and its closing."""
 
     def sent(self, data: bytes) -> None: ...
     def received(self, data: bytes) -> None: ...
@@ -52,10 +52,11 @@ class Host:
     Attributes:
         name: as in addresses.
         process: what runs there; None if nothing does.
-        powered: its kernel answers.
-        listening: who accepts connections on a port.
-        ends: of the connections that the process has.
-        follows: hosts whose disturbed streams also disturb the connections that this one dials.
+        powered: the machine is on, so its kernel answers even without a process.
+        listening: the protocol factory for each listening port.
+        ends: this host's ends of its connections.
+        follows: other hosts whose network faults also apply to the connections that this host
+            opens.
     """
 
     def __init__(self, name: str) -> None:
@@ -161,12 +162,12 @@ class Pipe:
 
 
 class End(asyncio.Transport):
-    """A transport as asyncio's own over TCP, as far as a protocol can tell.
+    """One end of a simulated connection. To a protocol it looks like asyncio's TCP transport.
 
     Attributes:
-        process: whose protocol this is.
+        process: the simulated process that owns this end.
         gone: the protocol was told, or never will be, that the connection is over.
-        tap: is told what passes.
+        tap: an observer of the bytes sent and received, if any.
     """
 
     def __init__(
@@ -206,11 +207,11 @@ class End(asyncio.Transport):
         self._pump_soon()
 
     def uses(self, stream: Stream) -> bool:
-        """Whether it writes to that stream."""
+        """Whether the bytes that this end sends pass through `stream`."""
         return any(stream is own for own in self._out.streams)
 
     def set_extra_info(self, name: str, value: object) -> None:
-        """What `get_extra_info` returns for that name."""
+        """Set the value that `get_extra_info(name)` returns."""
         self._extra[name] = value  # type: ignore[attr-defined]
 
     # -- what a protocol calls ---------------------------------------------------------------------
@@ -305,7 +306,7 @@ class End(asyncio.Transport):
         self._lose(error)
 
     def reset(self) -> None:
-        """Something between the two ends resets the connection for both."""
+        """Reset the connection at both ends, as a proxy between them would."""
         for end in (self, self._out.receiver):
             end.break_off(ConnectionResetError("connection reset by peer"))
 

@@ -1,7 +1,7 @@
-"""Keeps the faults of `model/faults.py` in force on a world.
+"""Applies the faults of `model/faults.py` to a simulated cluster.
 
-Faults of the network become the same toxics as for Toxiproxy, and the streams of the simulated
-network are set from those. So faults may overlap, and mean the same on both.
+Network faults are translated to the same toxics as for Toxiproxy, and the simulated network is
+configured from these toxics. So faults may overlap, and act alike on real and simulated nodes.
 """
 
 import asyncio
@@ -21,7 +21,10 @@ from dynamo.core.ids import NodeId
 
 
 class WorldFaults:
-    """The faults of one world. A node is down or paused until the last such fault has ended."""
+    """Applies faults to a simulated cluster.
+
+    If kills or pauses of a node overlap, it stays down or paused until the last one has ended.
+    """
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -32,7 +35,7 @@ class WorldFaults:
 
     @asynccontextmanager
     async def broken(self, fault: FaultPlan) -> AsyncIterator[None]:
-        """Keep a fault in force until the block ends. A killed node has then started again.
+        """Keep a fault active during the block. Leaving the block restarts the killed nodes.
 
         Raises:
             SettingError: the simulation does not have this fault.
@@ -110,7 +113,7 @@ class WorldFaults:
             self._set_node(machine)
 
     def _set_node(self, machine: Machine) -> bool:
-        """Make a machine as the faults say, and return whether its node has to be started."""
+        """Apply the active faults to a machine. Returns whether its node must now be started."""
         world, name = self._world, machine.name
         faults = [
             fault

@@ -1,4 +1,4 @@
-"""Lets the nodes of a world serve HTTP and the Redis protocol on the simulated network."""
+"""Lets simulated nodes serve HTTP and the Redis protocol on the simulated network."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,19 +19,19 @@ REDIS_PORT: Final = 6379
 
 
 def serve_clients(world: World) -> None:
-    """Each node that starts from now on opens its ports, as `dynamo serve` does."""
+    """Make each node that starts from now on open its HTTP and Redis ports, like `dynamo serve`."""
     settings = replace(world.options.settings, http_port=HTTP_PORT, redis_port=REDIS_PORT)
     world.options = replace(world.options, settings=settings)
     world.on_start.append(_open_ports)
 
 
 def url(node: str) -> str:
-    """The HTTP address of a node, for code inside `application`."""
+    """The HTTP URL of a simulated node. It works only inside a `with application(...)` block."""
     return f"http://{node}:{HTTP_PORT}"
 
 
 def redis_url(node: str) -> str:
-    """Its address for Redis clients; the same port answers as a Sentinel."""
+    """The Redis URL of a simulated node. The same port also answers as a Sentinel."""
     return f"redis://{node}:{REDIS_PORT}"
 
 

@@ -49,9 +49,10 @@ class Weather:
 
 @dataclass(slots=True)
 class Stream:
-    """The requests, or the replies, on the connections that one host dials to another.
+    """The requests, or the replies, on the connections that one host opens to another.
 
-    This is what a proxy between them can disturb. A `Link` is all bytes in one direction.
+    This is the unit that a Toxiproxy toxic affects. In contrast, a `Link` carries all bytes from
+    one host to another, whichever of them opened the connection.
 
     Attributes:
         cut: how it is cut, None if it is open. Only `REFUSE` keeps a connection from being made.

@@ -56,11 +56,11 @@ class Network:
         return link
 
     def streams(self, dialler: str, listener: str) -> tuple[Stream, Stream]:
-        """The requests and the replies on the connections that `dialler` makes to `listener`."""
+        """The request and reply streams of the connections that `dialler` opens to `listener`."""
         return self._streams.setdefault((dialler, listener), (Stream(), Stream()))
 
     def limit_rates(self, bytes_per_s: float) -> None:
-        """Give each link this rate from now on, also those of machines that come later."""
+        """Limit the bandwidth of every link from now on, including links that are created later."""
         self._bytes_per_s = bytes_per_s
         for link in self._links.values():
             self._limit(link)
@@ -121,7 +121,10 @@ class Network:
                 self.loop.call_later(self.link(other, host).latency_s(), end.break_off, error)
 
     def cut_stream(self, stream: Stream, mode: Cut | None) -> None:
-        """Cut a stream or open it. As with Toxiproxy, the end of a drop resets its connections."""
+        """Cut a stream, or restore it if `mode` is None.
+
+        As with Toxiproxy, ending a `DROP` cut resets the stream's connections.
+        """
         before, stream.cut = stream.cut, mode
         if before is mode:
             return
@@ -152,7 +155,7 @@ class Network:
     # -- connections -------------------------------------------------------------------------------
 
     async def connect(self, source: Host, address: Address, factory: ProtocolFactory) -> End:
-        """Dial, and return the caller's end; see `Wire.dial`. Runs in the dialling process."""
+        """Open a connection and return the caller's end; see `Wire.dial`. Runs in its process."""
         process = source.process
         assert process is not None
         there, back = self.link(source.name, address.host), self.link(address.host, source.name)

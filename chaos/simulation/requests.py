@@ -1,6 +1,6 @@
 """Reads an application's requests and their answers from the bytes of its connections.
 
-So every library is seen alike, with the retries that it hides from its caller.
+This works with any client library, and also shows the retries that a library hides from its caller.
 """
 
 import re
@@ -46,11 +46,11 @@ class SeenRequest:
     """A request to a node, or a connection that failed before it carried one.
 
     Attributes:
-        beside: the node on whose side the client is, if any.
-        key: as users write it; empty if it has none or several.
-        primaries: of the key.
+        beside: the node given to `Application.beside`, whose network faults the client shares.
+        key: the key's name for display; empty unless the request has exactly one key.
+        primaries: the primaries of that key.
         ended_s: when its answer came or its connection ended; None until then.
-        is_answered: its answer came, and is no error of the cluster.
+        is_answered: an answer came, and it was neither an HTTP 5xx nor a Redis error.
     """
 
     node: str
@@ -66,10 +66,10 @@ class SeenRequest:
 
 
 class RequestLog:
-    """The requests of an application.
+    """Records the requests that an application sends to the simulated nodes.
 
     Attributes:
-        on_sent: is called with each, before the node gets it.
+        on_sent: called with each request, before the node receives it.
     """
 
     def __init__(self, world: World) -> None:
@@ -79,11 +79,11 @@ class RequestLog:
         self._ring = next(world.running()).ring
 
     def watch(self, address: Address, beside: str) -> "_Tap":
-        """For `Application.watch`."""
+        """Create the tap that parses a new connection to a node. Used as `Application.watch`."""
         return (_RedisTap if address.port == REDIS_PORT else _HttpTap)(self, address.host, beside)
 
     def primaries(self, key: Key) -> tuple[str, ...]:
-        """For a bucket with the usual number of replicas."""
+        """The primaries of a key, assuming three replicas; empty if the key is invalid."""
         try:
             partition = self._ring.partition_of(encode_key(key))
         except DynamoError:
@@ -95,7 +95,8 @@ class _Tap:
     def __init__(self, log: RequestLog, node: str, beside: str) -> None:
         self._log, self._node, self._beside = log, node, beside
         self._dialled_s = log.now_s()
-        self._waiting: deque[SeenRequest | None] = deque()  # None: a request that is not shown
+        # Requests that await their replies. None is one that is not logged, such as a handshake.
+        self._waiting: deque[SeenRequest | None] = deque()
         self._has_worked = False
 
     def sent(self, data: bytes) -> None:
@@ -133,7 +134,7 @@ class _Tap:
 
 
 class _Message:
-    """Takes the callbacks of httptools."""
+    """Collects an HTTP message from httptools' callbacks, and passes on its URL and body."""
 
     def __init__(self, on_whole: Callable[[bytes, bytes], None]) -> None:
         self._on_whole = on_whole
@@ -147,7 +148,7 @@ class _Message:
 
     def on_message_complete(self) -> None:
         body = self._body
-        with suppress(zlib.error):  # it is not compressed
+        with suppress(zlib.error):  # raised if the body is not gzip; then it stays as it is
             body = zlib.decompressobj(_GZIP).decompress(body, _BODY_BYTES_MAX) or body
         self._on_whole(self._url, body if len(body) < _BODY_BYTES_MAX else b"")
         self._url = self._body = b""
@@ -167,7 +168,8 @@ class _HttpTap(_Tap):
     def received(self, data: bytes) -> None:
         with suppress(httptools.HttpParserError, httptools.HttpParserUpgrade):
             self._answers.feed_data(data)
-        if self._is_head and self._waiting and data.endswith(b"\n"):  # no body follows its length
+        # A response to HEAD has a Content-Length but no body, so the parser would wait for ever.
+        if self._is_head and self._waiting and data.endswith(b"\n"):
             self._on_answer(b"", b"")
             self._answers = httptools.HttpResponseParser(_Message(self._on_answer))
 
@@ -223,17 +225,20 @@ class _RedisTap(_Tap):
 
     def received(self, data: bytes) -> None:
         self._unread += data
-        with suppress(ValueError):  # the rest of a reply has yet to come
+        with suppress(ValueError):  # the reply is incomplete; wait for more bytes
             while self._unread:
                 said, end = _reply_at(self._unread, 0)
                 kind, self._unread = self._unread[:1], self._unread[end:]
-                # A subscription is confirmed by a push; other pushes answer nothing.
+                # RESP3 pushes (`>`) are not replies, except for those that confirm a subscription.
                 if kind != b">" or b"subscribe" in said:
                     self._answered(_shown(said, kind == b"-"), is_answered=kind != b"-")
 
 
 def _reply_at(data: bytes, at: int) -> tuple[bytes, int]:
-    """A reply of RESP2 or RESP3 as text, and its end. Raises `ValueError` if it is incomplete."""
+    """Parse the RESP2 or RESP3 reply at offset `at`. Returns it as text, and its end offset.
+
+    Raises `ValueError` if the reply is incomplete.
+    """
     end = data.index(b"\r\n", at)
     kind, line, at = data[at : at + 1], data[at + 1 : end], end + 2
     if kind == b"_" or (kind in b"$*" and line == b"-1"):
@@ -250,7 +255,7 @@ def _reply_at(data: bytes, at: int) -> tuple[bytes, int]:
 
 
 def _shown(data: bytes, is_error: bool = False) -> str:
-    """Short text for a report; empty for bytes that are no text. A value keeps both its ends."""
+    """Shorten bytes for a report; "" if not printable. Values lose their middle, errors the end."""
     text = " ".join(data.decode(errors="replace").split())
     if "\ufffd" in text or not text.isprintable():
         return ""

@@ -45,11 +45,11 @@ _CLOCK_NAMES = (
 
 
 class Escaped(Exception):
-    """Code under simulation reached for the real world.
+    """Simulated code tried to use a real clock, socket, thread or other outside resource.
 
     Attributes:
-        what: it asked for.
-        stack: of that call.
+        what: the function or resource that the code asked for.
+        stack: the stack of that call.
     """
 
     def __init__(self, what: str, frame: FrameType) -> None:
@@ -100,7 +100,7 @@ class Seal:
 
 @contextmanager
 def sealed() -> Iterator[Seal]:
-    """Make the functions that reach the real world raise in this thread, until the block ends."""
+    """Inside the block, real clocks, randomness, sockets and threads raise in this thread."""
     seal = Seal()
     with ExitStack() as undo:
 

@@ -1,4 +1,4 @@
-"""What asyncio hands to an application besides a transport: a server, and facts about a socket."""
+"""Simulated versions of asyncio's server object, and of the socket that a transport exposes."""
 
 import asyncio
 import socket
@@ -9,7 +9,7 @@ from dynamo.rpc.wire import ProtocolFactory
 
 
 class SocketInfo:
-    """Answers what libraries ask of `get_extra_info("socket")`. It has no file descriptor."""
+    """The result of `get_extra_info("socket")` in the simulation. It has no file descriptor."""
 
     family = socket.AF_INET
     type = socket.SOCK_STREAM
@@ -27,11 +27,11 @@ class SocketInfo:
         return -1
 
     def setsockopt(self, *_: object) -> None:
-        """Options of TCP change nothing here."""
+        """Do nothing, since socket options have no effect in the simulation."""
 
 
 class SimulatedServer(asyncio.AbstractServer):
-    """A port on which an application listens."""
+    """The `asyncio.Server` of an application that listens on a simulated port."""
 
     def __init__(self, host: Host, address: Address, factory: ProtocolFactory) -> None:
         self.sockets = [SocketInfo(address)]
@@ -59,7 +59,7 @@ class SimulatedServer(asyncio.AbstractServer):
         return not self._closed.is_set()
 
     async def start_serving(self) -> None:
-        """It serves from the beginning."""
+        """Do nothing, since the server accepts connections from its creation."""
 
     async def serve_forever(self) -> None:
         try:

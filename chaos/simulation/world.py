@@ -1,8 +1,9 @@
 """A whole cluster on virtual time: real nodes on simulated machines, everything from one seed.
 
 A machine is what stays when its process dies: a name, a disk, a clock that may be wrong. The nodes
-are the production class; only their ports are replaced (loop, rng, wire, disk, wall clock). Each
-part draws from a generator of its own, so that a change in one does not shift the others.
+are the production class; only their dependencies are replaced (loop, rng, wire, disk, wall clock).
+Each component has its own random generator, so that a change in one does not alter the draws of the
+others.
 
     world.start("n1"), stop, crash, freeze, thaw, set_clock, add_twin    machines
     world.wipe("n1"), lie, corrupt                                       their disks
@@ -117,28 +118,28 @@ class Machine:
     """One node's machine.
 
     Attributes:
-        name: of the machine; its host name.
-        node_id: of its node; the same, unless somebody made a mistake.
+        name: the machine's host name.
+        node_id: its node's id; equal to `name`, unless a test simulates a misconfiguration.
         disk: what is durable.
-        lineage: remembers which data that is; this part of the disk never lies.
-        backup: the one that its disk began as, if any.
+        lineage: identifies the data on the disk; never lost in a power cut, even with `lies`.
+        backup: the backup from which its disk was restored, if any.
         level_lock: the format of its data.
-        level_max: the highest level that its program knows.
-        seeds: the machines that its settings name, by their nodes; None for the first of the world.
-        node: what runs; None between a crash and the next start.
-        api: what its front ends would call.
-        process: of that node.
+        level_max: the highest feature level that its software supports.
+        seeds: its seed hosts, by node id; None means the first machines of the cluster.
+        node: the running node; None between a crash and the next start.
+        api: the node's `Api`, which the HTTP and Redis front ends call.
+        process: the simulated process of that node.
         starts: how often a node was started here.
-        skew_ms: how much the clock on the wall is fast.
+        skew_ms: how far its wall clock is ahead.
         slept_s: how long it was suspended alone, which its monotonic clock has not counted.
         thawed_s: when it was last unfrozen.
         changed_s: when a fault of it last began or ended, or when one is going to end.
-        is_sick: its disk or its network hangs or crawls.
+        is_sick: its disk or its network hangs or is very slow.
         stall_s: returns how much longer the next commit takes.
-        lies: its disk says that things are durable which a power cut will take away.
+        lies: its disk confirms writes as durable that a power cut will lose.
         lost_s: when it last lost something that it had said was durable.
         gave_up: why its node wants to be stopped; None while it does not.
-        settings: in which its node differs from the others.
+        settings: the settings in which its node differs from the others.
         is_retired: it never runs again.
     """
 
@@ -177,18 +178,18 @@ class Machine:
 
 
 class World:
-    """Machines, the network between them, and what happened.
+    """A simulated cluster: its machines, the network between them, and a trace of events.
 
     Attributes:
         machines: by name, in order.
         network: cuts and heals links.
-        trace: what happened.
-        counts: what nodes that died had counted.
-        cluster: the settings in common that a node finds when it starts.
+        trace: the record of all events.
+        counts: the counters of the node processes that have died.
+        cluster: the cluster-wide settings that a node gets when it starts.
         slept_s: how long all machines were suspended together. The loop's clock has not counted it.
-        short_since_s: the true time at which a disk first lacked space.
-        placements: all that any node has used, by the birth of their cluster and their epoch.
-        on_start: awaited in the process of each node that has started, before it has joined.
+        short_since_s: when a disk first ran short of space, by `true_s`.
+        placements: every placement that a node has used, by its cluster's birth and its epoch.
+        on_start: hooks that are awaited in each node's process after it starts, before it joins.
     """
 
     def __init__(
@@ -233,7 +234,7 @@ class World:
         machine.changed_s = max(machine.changed_s, self.loop.time())
 
     def note_lack_of_space(self) -> None:
-        """From now on, buckets with eviction may lose keys."""
+        """Record that a disk is short of space, so that checks accept evicted keys from now on."""
         self.short_since_s = min(self.short_since_s, self.true_s())
 
     @property
@@ -520,7 +521,7 @@ class World:
         return await machine.process.call(awaited())
 
     async def ask(self, name: str, request: Callable[[Api], Coroutine[Any, Any, T]]) -> T:
-        """Like `call`, through the interface that the front ends use."""
+        """Like `call`, but `request` gets the node's `Api`, as the HTTP and Redis front ends do."""
         api = self.machines[NodeId(name)].api
         if api is None:
             raise ProcessDied(name)
@@ -563,7 +564,7 @@ class World:
         return found + self.unsettled()
 
     def unsettled(self) -> list[str]:
-        """Unfinished joins and moves, unless they wait for a node that does not run."""
+        """Describe the unfinished joins and partition moves that do not wait for a stopped node."""
         found = []
         running = {node.view.me for node in self.running()}
         for node in self.running():

@@ -45,7 +45,7 @@ PACKAGE_S_MAX: Final = 300.0  # 75 MB, 14,000 files
 DOWNLOAD_S_MAX: Final = 180.0  # 9 MB
 
 _ASK_S_MAX: Final = 20.0
-_SILENT_S_MAX: Final = 5.0  # behind a firewall that drops packets, the next route begins then
+_SILENT_S_MAX: Final = 5.0  # connect timeout; if a firewall drops packets, the next method is tried
 _PROGRESS_S: Final = 5
 _RUNNING_S_MAX: Final = 1.0
 _DOWNLOAD_BYTES_MAX: Final = 64 << 20
@@ -179,7 +179,7 @@ async def find_or_get(
 
 
 def default_routes() -> tuple[Route, ...]:
-    """All ways to get a server, the quickest first."""
+    """The methods of installing Toxiproxy, the quickest first."""
     return (
         Route("the binary of the release", _from_release),
         Route("the Go toolchain in PATH", _with_installed_go),
@@ -323,7 +323,7 @@ async def _downloaded(url: str) -> bytes:
 async def _run(
     *command: str, timeout_s: float, cwd: Path, env: Mapping[str, str] | None = None
 ) -> str:
-    """The output of a command that succeeds in time. Its processes are ended in any case."""
+    """Run a command and return its output; raises if it fails or times out. Leaves no process."""
     theirs, ours = os.pipe()
     try:
         process = await asyncio.create_subprocess_exec(

@@ -33,9 +33,9 @@ async def read_all(
     *,
     once: bool = False,
 ) -> tuple[Operation, ...]:
-    """Read each object, in its mode, through each node of `urls`, or `once` through one of them.
+    """Read each key with its mode's quorums, through every node of `urls`.
 
-    Returns failed attempts too.
+    With `once`, each key is read through only one node. The result includes failed attempts.
     """
     reads_max = len(places) if once else READS_MAX
     room = asyncio.Semaphore(_AT_ONCE)

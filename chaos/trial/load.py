@@ -34,15 +34,15 @@ _SEED_BITS: Final = 64
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stream:
-    """One client's arrivals.
+    """The request schedule of one client. At each scheduled time (an arrival), it takes a step.
 
     Attributes:
-        workload: what it does at each.
-        client: who.
+        workload: defines what a step does.
+        client: the client that sends the requests.
         rate_hz: arrivals a second.
         sequential: a step waits for the one before; see above.
-        at_random: arrivals know nothing of each other (Poisson), instead of coming evenly.
-        seed: of all its draws; if there is none, the load draws one.
+        at_random: arrivals are a Poisson process, instead of evenly spaced.
+        seed: seeds the stream's random choices; if empty, `Load` draws a seed.
     """
 
     workload: Workload
@@ -234,7 +234,7 @@ class _Lanes:
 
 
 def _own(rng: Random) -> Random:
-    """A generator for one stream or step, whose draws then do not depend on those of others."""
+    """Derive a separate random generator, so that one stream's or step's draws affect no other."""
     return Random(rng.getrandbits(_SEED_BITS))
 
 

@@ -43,11 +43,11 @@ class Flow:
     """Part of a load: what clients do in one mode, and how often.
 
     Attributes:
-        workload: makes it, from the mode and the options; anew for each trial.
+        workload: creates the `Workload` from the mode and the options, once for each trial.
         rate_hz: arrivals a second, of all clients together.
-        at_random: arrivals know nothing of each other, instead of coming evenly.
-        seed: flows with the same one get keys in the same partitions, and the same draws at the
-            same instants. Without one, each flow has its own.
+        at_random: arrivals are a Poisson process, instead of evenly spaced.
+        seed: flows with the same seed get keys in the same partitions, and make the same random
+            choices at the same times. If empty, the flow is independent of the others.
     """
 
     workload: Callable[..., Workload]
@@ -86,37 +86,37 @@ class Change:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrialPlan:
-    """What one trial is made of.
+    """The description of one trial: its cluster, clients, load and faults.
 
-    What an experiment without a script does is all here: the load, and the faults in their time.
-    Then modes, clients, cut and duration follow from these, if they are not given.
+    For an experiment without its own `perform`, `load` and `faults` define all that happens.
+    `modes`, `clients`, `cut` and `expected_s` are derived from them unless they are given.
 
     Attributes:
         name: of its directory, e.g. `refuse`.
         title: what distinguishes it, in words.
-        modes: what its clients choose; those of the load.
-        clients: who asks; one for each node of a side.
+        modes: the quorum settings that its clients use; by default those of the load.
+        clients: by default one for each node of a side.
         sides: the sides of its cut, if it has one.
         cut: how links are cut; "" if none is, or some are cut in other ways.
         expected_s: how long it takes, about; for the progress bar.
         store: what it runs against.
-        nodes: how many there are.
+        nodes: the names of the nodes.
         node: settings of every node that differ from the lab's own.
         cluster: settings of the cluster that differ from the lab's own.
         own: settings of single nodes, by name.
         load: what clients do.
         faults: what is broken, and when.
-        change: ordered during the first fault, when its time begins to count. Its new nodes are
-            the last of `nodes`; they run from the start, and wait.
-        calm_s: how long the load lasts before the first.
-        after_s: and after the last.
+        change: a membership change, requested when the first fault's duration starts. Its new nodes
+            are the last of `nodes`; they run from the start, and wait.
+        calm_s: how long the load lasts before the first fault.
+        after_s: how long it lasts after the last fault.
         convergence_s_max: how long replicas may take to be equal once all is well again.
-        direct: nodes and clients reach each other past the mesh.
+        direct: nodes and clients reach each other directly, without the proxies.
         redis_only: the links of clients lead to the Redis ports. Otherwise they lead to the HTTP
             ports, and Redis clients dial directly.
         power_may_fail: what nodes sync is watched, so that their power can be cut; Linux only.
-        frugal: the lab itself asks little. It compares few keys in each sample, and in the end
-            reads each key through one node.
+        frugal: keep the lab's own requests few. The lab compares few keys in each sample, and in
+            the end reads each key through one node.
         parameters: anything else that a script wants to know.
     """
 

@@ -45,12 +45,12 @@ Say = Callable[[str], None]
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Traffic:
-    """A workload, and who does how much of it.
+    """A workload, with its request rate and the clients that run it.
 
     Attributes:
         rate_hz: arrivals a second, of all its clients together.
         clients: by name; all of the trial if not given.
-        at_random: arrivals know nothing of each other, instead of coming evenly.
+        at_random: arrivals are a Poisson process, instead of evenly spaced.
         seed: see `Flow`.
     """
 

@@ -43,7 +43,8 @@ class NumberCommands(Workload):
         self._numbers = count(STRIDE, STRIDE)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        # Drawn as `Registers` draws, so that GET and SET can be the very same requests.
+        # Uses `rng` exactly as `Registers` does, so that with the same seed, GET and SET match its
+        # reads and writes.
         key, verb = rng.choice(self.keys), self._verbs[int(rng.random() * len(self._verbs))]
         number = next(self._numbers)
         words: Mapping[Verb, Sequence[Word]] = {

@@ -64,9 +64,9 @@ class Workload(ABC):
         return hash_of(encode_key(Key(*map(str.encode, names))))
 
     def place_keys(self, rng: Random, partitions: int) -> None:
-        """Draw a partition for each key, and give the key a name that falls into it.
+        """Rename the keys, so that each hashes to a partition that is drawn from `rng`.
 
-        So workloads in different buckets can have keys with the same primaries.
+        With equal seeds, workloads in different buckets then have keys with the same primaries.
         """
         drawn = rng.sample(range(partitions), len(self.keys))
         found: dict[int, str] = {}

@@ -1,6 +1,7 @@
 """Parses a history file into operations; docs/reference/histories.md has the format.
 
-Anything doubtful is refused with its line, because a misread history convicts a correct store.
+Ambiguous input is rejected with its line number, because a misread history could make a correct
+store fail the check.
 """
 
 import json

@@ -1,12 +1,12 @@
 """The demo's live page.
 
-    routes.py   what the browser asks for
-    watch.py    asks each node what it holds and believes
+    routes.py   the HTTP routes of the page
+    watch.py    polls each node for its copy of the watched key, its hints and its gossip state
     key.py      reads and writes of the watched key
-    load.py     runs a strict and a sloppy client on each side
-    clients.py  their reads and writes
+    load.py     runs a strict and a sloppy client on each side of a network split
+    clients.py  the reads and writes of those clients
     score.py    counts their refusals and stale reads
     static/     the page, which imports the console's styles and parts
 
-The nodes get no request from here unless a page is open.
+This package sends requests to the nodes only while a browser has the page open.
 """

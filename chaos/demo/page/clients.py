@@ -1,4 +1,4 @@
-"""The clients of one mode, one on each side. They share their keys, as in the lab's registers."""
+"""The demo page's strict or sloppy clients: one on each side of a split, sharing their keys."""
 
 import itertools
 import time
@@ -27,7 +27,7 @@ KEYS: Final = 64
 def keys_of(kind: str) -> list[str]:
     """The keys of the "strict" or the "sloppy" clients, one in each partition of the demo's ring.
 
-    So the share of them that a side can serve is its share of all keys.
+    So one side of a split can serve the same fraction of these keys as of all keys.
     """
     ring, keys = Ring(KEYS), dict[int, str]()
     names = (f"{kind}-{index}" for index in itertools.count())
@@ -39,17 +39,22 @@ def keys_of(kind: str) -> list[str]:
 
 
 class Clients:
-    """Each write replaces what its client was last shown, so a key has about a sibling a side."""
+    """The strict or the sloppy clients, one on each side of a network split.
+
+    Each write replaces the values that its client last saw, so a key has about one sibling per
+    side.
+    """
 
     def __init__(self, kind: str) -> None:
         self._turns = defaultdict[int, Iterator[tuple[str, str]]](lambda: _turns(keys_of(kind)))
         self._writes = defaultdict[str, Writes](Writes)
         self._shown: dict[tuple[int, str], Found] = {}
         self._must_read: set[tuple[int, str]] = set()
-        self._numbers = itertools.count(time.time_ns() // 1000)  # above those of earlier runs
+        # Write numbers start at the time, so that they exceed those of earlier runs of the demo.
+        self._numbers = itertools.count(time.time_ns() // 1000)
 
     def forget_writes(self) -> None:
-        """Judge no read by the writes so far, which had other quorums."""
+        """Forget the writes so far, which used other quorums, so that they make no read stale."""
         self._writes.clear()
 
     def next_request(self, side: int) -> tuple[str, str]:
@@ -58,7 +63,7 @@ class Clients:
         return key, READ if (side, key) in self._must_read else action
 
     async def read(self, bucket: BucketClient, mode: Mode, side: int, key: str) -> bool:
-        """Read a key, and say whether that was stale. Raises the client's errors."""
+        """Read a key, and return whether the result was stale. Raises the client's errors."""
         writes = self._writes[key]
         expected = writes.acknowledged()
         self._shown[side, key] = found = await bucket.get(key, r=mode.r, sloppy_quorum=mode.sloppy)
@@ -80,14 +85,19 @@ class Clients:
                 sloppy_quorum=mode.sloppy,
             )
         except DynamoError as error:
-            if not error.definite:  # each further write with this context might add a sibling
+            # The write may have been stored. Read first, or each write with the old context adds a
+            # sibling.
+            if not error.definite:
                 self._must_read.add((side, key))
             raise
         writes.acknowledge(number)
 
 
 def _turns(keys: Sequence[str]) -> Iterator[tuple[str, str]]:
-    """A read and a write of every key in each round, so that shares soon stop varying."""
+    """Endless (key, action) pairs. Each pass reads and writes every key once, in random order.
+
+    So the measured percentages settle sooner than with independent draws.
+    """
     turns, rng = list(itertools.product(keys, (READ, WRITE))), Random()
     while True:
         yield from rng.sample(turns, len(turns))

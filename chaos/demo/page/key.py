@@ -1,4 +1,4 @@
-"""Reads and writes from the page, each with the shell command that does the same."""
+"""Runs the page's gets, puts and deletes, and gives the equivalent shell command for each."""
 
 import shlex
 from collections.abc import Sequence
@@ -52,7 +52,7 @@ class KeyRequest(KeyName, frozen=True):
 
 
 class Answer(Struct, frozen=True):
-    """A shell command and its result in a line. A read adds its whole values and context."""
+    """A shell command and a one-line result. A read also has its full values and its context."""
 
     command: str
     said: str
@@ -62,13 +62,13 @@ class Answer(Struct, frozen=True):
 
 
 def text_of(body: bytes) -> str:
-    """The beginning of a value."""
+    """A value as text for display, cut to `SHOWN_CHARACTERS_MAX` characters."""
     text = body[: 4 * SHOWN_CHARACTERS_MAX + 1].decode(errors="replace")
     return text if len(text) <= SHOWN_CHARACTERS_MAX else f"{text[:SHOWN_CHARACTERS_MAX]}…"
 
 
 async def send(client: Client, asked: KeyRequest) -> Answer:
-    """Send the request. A refusal is an answer too, since it is what the page wants to show."""
+    """Send the request. An error is returned as a failed `Answer`, since the page displays it."""
     try:
         return await _send(client, asked)
     except DynamoError as error:

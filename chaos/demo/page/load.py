@@ -1,7 +1,7 @@
-"""Runs a strict and a sloppy client on each side, and asks the lab to predict each request.
+"""Runs a strict and a sloppy client on each side of a split, and predicts which requests fail.
 
-The lab predicts nothing until the nodes have noticed a fault. So after each change, the totals
-begin when they have; the plots also show the requests before that.
+The prediction holds only once the nodes have noticed a fault. So after each change, the totals
+restart at that moment; the plots also include the earlier requests.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from dynamo.errors import DynamoError
 
 REQUESTS_PER_S: Final = 50
 LINGER_S: Final = 2.0
-"""The load ends this long after a page has last asked for it."""
+"""The load stops this long after a browser has last polled the page's state."""
 
 _KINDS: Final = ("strict", "sloppy")
 _IN_FLIGHT_MAX: Final = 100
@@ -44,7 +44,7 @@ class LoadChange(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Load:
-    """The page's clients, which share a fixed rate of requests."""
+    """Generates the page's background load: `REQUESTS_PER_S`, divided among all its clients."""
 
     def __init__(self, cluster: ClusterControl, watch: Watch) -> None:
         self._cluster = cluster
@@ -60,12 +60,12 @@ class Load:
         self._scored_conditions: object = None
 
     def keep_running(self) -> None:
-        """A page is open."""
+        """Keep the load running for another `LINGER_S`. Called whenever a browser polls."""
         self._wanted_until_s = time.monotonic() + LINGER_S
         self._wanted.set()
 
     async def change(self, asked: LoadChange) -> None:
-        """Raises `SettingError` if the cluster cannot have these settings now."""
+        """Change N, R or W, or pause the load. Raises `SettingError` if that is impossible now."""
         situation, n = self._cluster.show(), asked.n or self._n
         if max(asked.r or 1, asked.w or 1) > n:
             raise SettingError(f"R and W can be at most N, which is {n}")
@@ -84,7 +84,7 @@ class Load:
             self._is_paused = asked.paused
 
     def shown(self) -> dict[str, object]:
-        """The settings, and the results of each side."""
+        """What the page displays: the load's settings, and the results on each side of a split."""
         self._restart_if_changed()
         now_s = time.monotonic()
         sides = [
@@ -98,7 +98,10 @@ class Load:
         return {"n": self._n, "r": self._r, "w": self._w, "paused": self._is_paused, "sides": sides}
 
     async def run(self) -> None:
-        """Send requests whenever they are wanted, until cancelled. None waits for another."""
+        """Send requests at a fixed rate while a page is open, until cancelled.
+
+        A request does not wait for earlier ones, up to `_IN_FLIGHT_MAX` at once.
+        """
         slots = asyncio.Semaphore(_IN_FLIGHT_MAX)
         async with asyncio.TaskGroup() as requests:
             for turn in itertools.count():

@@ -58,7 +58,7 @@ class _News(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _Page:
-    """What all open pages share."""
+    """The request handlers of the page, and the state that all browsers share."""
 
     def __init__(self, cluster: ClusterControl) -> None:
         self._cluster = cluster
@@ -109,7 +109,7 @@ class _Page:
         return self._answered(await send(await self._watch.client(asked.node), asked))
 
     async def spread_news(self, request: web.Request) -> web.Response:
-        """Give gossip something to spread: a property that has no effect."""
+        """Change a bucket property that has no effect, so that the page can show gossip at work."""
         node = msgspec.json.decode(await request.read(), type=_News).node
         news = time.time_ns() // 10**6 % 10**6
         bucket = (await self._watch.client(node)).bucket(_NEWS_BUCKET)
@@ -127,7 +127,8 @@ class _Page:
             self._last_verb, self._last = history[-1], Answer(*history[-1])
 
     def _answered(self, answer: Answer) -> web.Response:
-        self._note_verb()  # or the next state would take an earlier verb for the last command
+        # First, or the next poll would show an earlier `dynamo demo` command as the latest one.
+        self._note_verb()
         self._last = replace(answer, values=())
         return _json(answer)
 
@@ -146,7 +147,7 @@ async def _index(request: web.Request) -> web.Response:
 
 
 def _file_routes() -> Iterator[web.RouteDef]:
-    """A route for each script and style, so that no name from a request reaches the disk."""
+    """One fixed route for each script and stylesheet, so that no request can choose a file path."""
     for path, folder in _FOLDERS.items():
         for file in folder.iterdir():
             if media_type := _TYPES.get(file.name.rpartition(".")[2]):

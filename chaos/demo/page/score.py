@@ -9,19 +9,22 @@ WRITES_KEPT: Final = 32
 
 
 class Writes:
-    """The last writes of one key, by their numbers.
+    """The latest writes of one key, by their sequence numbers, for detecting stale reads.
 
     As in `chaos/checkers/staleness.py`, a read is stale if it shows neither a write that was
-    acknowledged before it was sent, nor a value that replaced this write. Each value lists its own
-    write and those that it replaces, so no recording is needed. A read that misses only writes
-    older than the last `WRITES_KEPT` is not counted.
+    acknowledged before it was sent, nor a value that replaced this write. Each stored value lists
+    the numbers of its own write and of the writes that it replaces, so no full history is needed. A
+    read that misses only writes older than the last `WRITES_KEPT` is not counted.
     """
 
     def __init__(self) -> None:
         self._is_acknowledged: dict[int, bool] = {}
 
     def begin(self, number: int, shown: Iterable[int]) -> list[int]:
-        """The value for a new write, whose context is that of the values that listed `shown`."""
+        """Register a write, and return its value: its number and the numbers that it replaces.
+
+        `shown` has the numbers in the values whose context the write sends.
+        """
         self._is_acknowledged[number] = False
         if len(self._is_acknowledged) > WRITES_KEPT:
             del self._is_acknowledged[min(self._is_acknowledged)]
@@ -32,7 +35,7 @@ class Writes:
             self._is_acknowledged[number] = True
 
     def acknowledged(self) -> set[int]:
-        """What a read that is sent now must show."""
+        """The numbers of the acknowledged writes, which a read that is sent now must show."""
         return {number for number, is_done in self._is_acknowledged.items() if is_done}
 
     def is_stale(self, expected: set[int], shown: Iterable[int]) -> bool:
@@ -41,7 +44,7 @@ class Writes:
 
 
 class Result(NamedTuple):
-    """What became of one request. The sum of many has the same fields.
+    """The outcome of one request. `Score` adds up each field over many requests.
 
     Attributes:
         refused: it got an error, or no answer in time.
@@ -57,7 +60,10 @@ class Result(NamedTuple):
 
 
 class Score:
-    """The results of one kind of client. They are kept by node, since the sides change."""
+    """Counts the results of the strict or of the sloppy clients.
+
+    The counts are kept per node, because the sides of a network split change over time.
+    """
 
     def __init__(self) -> None:
         self._seconds: dict[int, defaultdict[str, Counter[str]]] = {}
@@ -65,7 +71,7 @@ class Score:
         self._since_s = 0.0
 
     def restart(self, now_s: float) -> None:
-        """Let the totals count only requests that are sent from now on. The plot goes on."""
+        """Reset the totals, to count only requests sent from now on. The plot keeps its data."""
         self._totals.clear()
         self._since_s = now_s
 
@@ -78,11 +84,11 @@ class Score:
             self._totals[node].update(counts)
 
     def total(self, side: Iterable[str]) -> Counter[str]:
-        """The sum of the results at these nodes since the restart."""
+        """The summed results of the requests to the nodes in `side` since the last `restart`."""
         return _sum(self._totals, side)
 
     def seconds(self, side: Iterable[str], now_s: float) -> list[Counter[str]]:
-        """The sum for each of the last whole seconds, the oldest first."""
+        """The summed results at these nodes for each of the last `PLOTTED_S` seconds, in order."""
         plotted = range(int(now_s) - PLOTTED_S, int(now_s))
         return [_sum(self._seconds.get(second, {}), side) for second in plotted]
 

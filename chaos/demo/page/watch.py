@@ -1,4 +1,7 @@
-"""Asks each node what it holds and believes. None of these requests repairs anything."""
+"""Polls each node for its copy of the watched key, its hints and its gossip state.
+
+None of these requests triggers read repair.
+"""
 
 import asyncio
 import time
@@ -23,18 +26,21 @@ from dynamo.credentials import NO_LOGIN
 from dynamo.errors import DynamoError
 
 _ANSWER_S_MAX: Final = 3.0
-_WAIT_S_MAX: Final = 0.3  # a later answer is shown by the next refresh
+_WAIT_S_MAX: Final = 0.3  # how long a refresh waits; the next refresh shows later answers
 
 
 class ShownValue(Struct, frozen=True):
-    """A sibling; a tombstone has no text."""
+    """One sibling as the page displays it. `text` is None for a tombstone or an expired value."""
 
     text: str | None
     dot: NamedDot | None
 
 
 class ShownCopy(Struct, frozen=True):
-    """A node's replica of the watched key, or its hint for another node, with `more` siblings."""
+    """A node's replica of the watched key, or the hint that it holds for the node `hint_for`.
+
+    `more` is the number of siblings that are left out of `values`.
+    """
 
     hint_for: str | None
     clock: Sequence[NamedDot]
@@ -43,7 +49,7 @@ class ShownCopy(Struct, frozen=True):
 
 
 class Report(Struct, frozen=True):
-    """What a node has answered. `hints` counts those of all keys, by target."""
+    """One node's answers to a poll. `hints` counts its hints for all keys, by target node."""
 
     copies: Sequence[ShownCopy]
     hints: Mapping[NodeId, int]
@@ -51,12 +57,12 @@ class Report(Struct, frozen=True):
 
 
 class Watch:
-    """The last answers of the nodes.
+    """Polls the nodes for the page, and keeps their latest answers.
 
     Attributes:
         key: the watched key, which all open pages share.
-        place: where that key lives.
-        table: the newest placement that a node has told.
+        place: the primaries and stand-ins of that key.
+        table: the newest routing table that any node has returned.
     """
 
     def __init__(self, cluster: ClusterControl) -> None:
@@ -74,7 +80,7 @@ class Watch:
         await self._open.aclose()
 
     async def client(self, node: str) -> Client:
-        """A lasting client of one node. Raises `SettingError` if there is no such node."""
+        """The cached client for one node. Raises `SettingError` if there is no such node."""
         if node not in self._cluster.nodes:
             raise SettingError(f"there is no node {node!r:.40}")
         url = self._cluster.url(node)
@@ -85,7 +91,7 @@ class Watch:
 
     @property
     def reports(self) -> dict[str, Report]:
-        """Those of the serving nodes that have answered lately."""
+        """The latest report of each serving node that has answered within `_ANSWER_S_MAX`."""
         serving, fresh_from_s = self._cluster.show().serving, time.monotonic() - _ANSWER_S_MAX
         return {
             node: report
@@ -94,7 +100,7 @@ class Watch:
         }
 
     def is_noticed(self) -> bool:
-        """Whether every serving node knows whom it reaches."""
+        """Whether the failure detector of every serving node agrees with the active faults."""
         situation, reports = self._cluster.show(), self.reports
         return len(reports) == len(situation.serving) and all(
             situation.expects_up(node, belief.node) in (None, belief.opinion == "up")
@@ -103,7 +109,7 @@ class Watch:
         )
 
     async def choose(self, key: KeyName) -> None:
-        """Watch another key. Raises `DynamoError` if no node says where it lives."""
+        """Watch another key. Raises `DynamoError` if no node can locate the key."""
         if key != self.key:
             async with self._cluster.client(*self.reports) as client:
                 place = parse_report(await client.bucket(key.bucket).locate(key.key), Place)
@@ -111,7 +117,7 @@ class Watch:
             self.key, self.place, self._reports = key, place, {}
 
     async def refresh(self) -> None:
-        """Ask the nodes that owe no answer, and wait a moment for them."""
+        """Poll each serving node that has no poll in flight, and wait briefly for the answers."""
         self._asking = {node: task for node, task in self._asking.items() if not task.done()}
         asked = {
             node: asyncio.create_task(self._ask(node, await self.client(node)))

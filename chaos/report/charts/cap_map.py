@@ -164,7 +164,10 @@ def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -
 def _draw(
     axes: Axes, y: float, column: Column, dot: CapDot, calm: CapDot | None, tips: Tips
 ) -> None:
-    """A filled mark on its interval, and a hollow one for a cost that needs no fault."""
+    """Draw one cost: a filled mark on its confidence interval.
+
+    A hollow mark shows the same cost in the trial without a fault (`calm`), unless that is 0.
+    """
     mark, here, before = _mark(dot), column.of(dot), (calm and column.of(calm)) or 0.0
     if here is None:
         return

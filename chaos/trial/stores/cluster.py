@@ -139,7 +139,7 @@ class Cluster(Store):
 
 
 def settings_of(plan: TrialPlan) -> Settings:
-    """What all nodes of a trial are told. Raises `SettingError` if the plan's are invalid."""
+    """The settings that all nodes of a trial share. Raises `SettingError` if they are invalid."""
     # Only where they are used: a type with one replica forbids replacing a dead node.
     few = {m.bucket_type: {"allow_mult": True, "n_val": m.n} for m in plan.modes if m.n != N}
     cluster = {**CLUSTER, "bucket_types": BUCKET_TYPES | few, **plan.cluster}

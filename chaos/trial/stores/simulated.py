@@ -1,6 +1,6 @@
-"""A cluster of this store in the simulation: the same nodes and clients, on virtual time.
+"""Runs a trial's cluster in the simulation: the same nodes and clients, on virtual time.
 
-Only the processes and the links are replaced. The lab still sees the nodes through HTTP.
+Only the processes and the network are replaced. The lab still observes the nodes through HTTP.
 """
 
 import asyncio
@@ -38,11 +38,11 @@ from dynamo.settings import Settings
 _NO_LOCK_FILE: Final = -1
 
 _AT_ONCE: Final = [toxic(stream, 0) for toxic in (timeout, reset_peer) for stream in Stream]
-"""The toxics that the simulated network has, besides latency."""
+"""The toxics that the simulation supports besides latency: `timeout` and `reset_peer` with 0 ms."""
 
 
 def lacking(plan: TrialPlan) -> str:
-    """What a plan needs that the simulation does not have; "" if it can run there."""
+    """Name a feature that the plan needs and the simulation lacks; "" if it can be simulated."""
     if plan.store is not StoreKind.CLUSTER:
         return "regions" if plan.store is StoreKind.REGIONS else "a Redis server"
     if plan.change is not None:
@@ -70,7 +70,9 @@ def _lacking_for(fault: FaultPlan) -> str:
 async def opened(
     plan: TrialPlan, directory: Path, *, seed: int, clock_s: Callable[[], float]
 ) -> AsyncIterator[Store]:
-    """Start a trial's cluster, inside `simulate`. Until the block ends, clients reach only it.
+    """Start a trial's simulated cluster; call it inside `simulate`.
+
+    Until the block ends, all connections of clients go to the simulated network.
 
     Raises:
         ClusterError: the nodes do not start.
@@ -86,7 +88,7 @@ async def opened(
 
 
 class SimulatedCluster(Store):
-    """The nodes of a plan as the machines of a `World`."""
+    """The `Store` of a simulated trial: runs each node of the plan on a simulated machine."""
 
     def __init__(
         self, plan: TrialPlan, directory: Path, seed: int, clock_s: Callable[[], float]
@@ -102,7 +104,8 @@ class SimulatedCluster(Store):
         self._world = world = World(cast("VirtualLoop", asyncio.get_running_loop()), seed, options)
         clients = [client.name for client in plan.clients]
         self.mesh = self._mesh = SimulatedMesh(world, clients, clock_s)
-        # Each has its own, because the lab knows the node that a Sentinel names by its port.
+        # Each node has its own Redis port, because the lab identifies the node in a Sentinel's
+        # reply by port.
         self._redis_ports = {node: port for port, node in enumerate(plan.nodes, start=REDIS_PORT)}
         for name, machine in world.machines.items():
             machine.settings = {"redis_port": self._redis_ports[name], **plan.own.get(name, {})}
@@ -141,7 +144,7 @@ class SimulatedCluster(Store):
 
 
 class _Node(NodeProcess):
-    """A node whose process is simulated. One that gives up counts as having exited."""
+    """A `NodeProcess` for a simulated node. A node that asks to be stopped counts as exited."""
 
     def __init__(self, world: World, settings: Settings, directory: Path) -> None:
         super().__init__(settings, directory, _NO_LOCK_FILE)
@@ -197,7 +200,7 @@ class _Node(NodeProcess):
 
 
 class _Observer(Observer):
-    """Replaces the figures that nodes take from the one real process that they share."""
+    """Corrects the metrics for pid and memory, since all simulated nodes share one process."""
 
     def __init__(self, world: World) -> None:
         super().__init__({name: url(name) for name in world.machines})

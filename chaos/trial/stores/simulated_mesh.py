@@ -1,7 +1,8 @@
-"""The links of a trial on the simulated network, in the place of Toxiproxy's.
+"""The links of a trial on the simulated network, replacing the Toxiproxy proxies.
 
-As behind proxies, each client dials the nodes at a port of its own. The mesh makes that connection
-from the client's host, so that faults can tell clients apart, and miss the lab's own requests.
+As with proxies, each client connects to the nodes at a port of its own. The mesh opens that
+connection from the client's simulated host, so that a fault can affect single clients, and does not
+affect the lab's own monitoring requests.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -22,7 +23,7 @@ _FIRST_PORT: Final = 20_000
 
 
 class SimulatedMesh:
-    """Does what a `Mesh` does for a trial; a change takes no time."""
+    """The simulated counterpart of the Toxiproxy `Mesh`. Its faults begin and end instantly."""
 
     def __init__(self, world: World, clients: Sequence[str], clock_s: Callable[[], float]) -> None:
         self.links = all_links(world.names, clients)
@@ -35,7 +36,7 @@ class SimulatedMesh:
         self._clock_s = clock_s
 
     def forwarding(self, to_ports: Mapping[str, int]) -> AbstractContextManager[None]:
-        """Inside the block, the links of clients lead to these ports of the nodes."""
+        """Inside the block, forward clients' connections to each node's port in `to_ports`."""
         network, connect = self._world.network, self._world.network.connect
         hosts = {port: network.host(name) for name, port in self._ports.items()}
         for host in hosts.values():

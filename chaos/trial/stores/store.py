@@ -39,7 +39,7 @@ class Wiring:
 
 
 class Links(Protocol):
-    """What a trial needs of a `Mesh`, which describes each method."""
+    """The part of `Mesh` that a trial uses. `Mesh` documents each method."""
 
     links: frozenset[Link]
 
