@@ -59,7 +59,7 @@ class Contender(NamedTuple):
 
     @property
     def has_lists(self) -> bool:
-        """Loose and shared databases refuse them."""
+        """Whether the store supports lists. Merging databases refuse them."""
         return not self.mode.sloppy and self.store is not StoreKind.REGIONS
 
 
@@ -86,14 +86,14 @@ CONTENDERS: Final = {
         parameters={"wait": 1},
     ),
     "strict": Contender(
-        "dynamo, strict",
+        "dynamo, ordered",
         "three equal nodes, of which two must answer (the default)",
         StoreKind.CLUSTER,
         NODES[:3],
         never=("lost", "stale", "locks_shared"),
     ),
     "loose": Contender(
-        "dynamo, loose",
+        "dynamo, merging",
         "the same, but one node is enough, except for locks",
         StoreKind.CLUSTER,
         NODES[:3],
@@ -102,7 +102,7 @@ CONTENDERS: Final = {
     ),
     "regions": Contender(
         "dynamo, two regions",
-        "two strict clusters, 40 ms apart; the fault hits all nodes of one",
+        "two clusters with strict quorums, 40 ms apart; the fault hits all nodes of one",
         StoreKind.REGIONS,
         REGION_NODES,
         parameters={"claims": "eu"},
@@ -126,9 +126,9 @@ class Leader(Experiment):
         " dynamo, that is the node which the clients use, or their whole region."
     )
     must_hold = (
-        "In dynamo no acknowledged write is lost, no lock is given twice, and no strict read is"
-        " stale. No job runs twice, and only a pop without an answer loses one. Redis is measured,"
-        " not judged."
+        "In dynamo no acknowledged write is lost, no lock is given twice, and no read of an ordered"
+        " database is stale. No job runs twice, and only a pop without an answer loses one. Redis"
+        " is measured, not judged."
     )
     predicted = "Nothing."
 

@@ -1,4 +1,4 @@
-"""E44: a strict and a loose Redis database get the same commands under cuts, kills and pauses."""
+"""E44: an ordered and a merging Redis database get the same commands under the same faults."""
 
 from collections.abc import Iterator, Sequence
 from random import Random
@@ -28,7 +28,7 @@ LOAD: Final = (
 )
 
 SERVED: Final = "the linearizable database carried out every kind of command during the faults"
-NO_ORDER: Final = "the same search finds no order for the loose database"
+NO_ORDER: Final = "the same search finds no order for the merging database"
 
 
 @each_trial
@@ -42,7 +42,7 @@ def compared(trial: Trial) -> Findings:
     wrong = [one.said for one in results if isinstance(one, commands.Unexplained)]
     said = ": ".join([f"{len(wrong)} of {counted(len(results), 'key')} have no order", *wrong[:1]])
     return Findings(
-        observed=f"In the linearizable database, {served} during the faults. In the loose one,"
+        observed=f"In the linearizable database, {served} during the faults. In the merging one,"
         f" {percent_ok(loose) or 0:.0f} % were, and {said}.",
         rules=(
             stated(SERVED, trial, served, unknown=never and f"these never succeeded: {never}"),
@@ -50,7 +50,7 @@ def compared(trial: Trial) -> Findings:
         ),
         figures=(
             Figure(label="answered, linearizable", measured=percent_ok(strict), unit="%"),
-            Figure(label="answered, loose", measured=percent_ok(loose), unit="%"),
+            Figure(label="answered, merging", measured=percent_ok(loose), unit="%"),
         ),
     )
 
@@ -61,8 +61,9 @@ class OneOrder(Experiment):
     id = "E44"
     name = "linearizable"
     hypothesis = (
-        "In a strict database with linearizable reads, each command takes effect at one instant"
-        " between its request and its reply. A loose database answers more, and has no such order."
+        "In an ordered database with linearizable reads, each command takes effect at one instant"
+        " between its request and its reply. A merging database answers more, and has no such"
+        " order."
     )
     faults = (
         "A split, a split with one node between the sides, a kill and a pause, for three seconds"
@@ -70,10 +71,10 @@ class OneOrder(Experiment):
         f" up to {2 * DELAY_MS} ms, so that commands overlap."
     )
     must_hold = (
-        "For each key of the strict database, one order of all GET, SET, SET NX, GETDEL, INCR and"
+        "For each key of the ordered database, one order of all GET, SET, SET NX, GETDEL, INCR and"
         " scripts explains every reply."
     )
-    predicted = "The loose database has keys without such an order."
+    predicted = "The merging database has keys without such an order."
     expect = (compared,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:

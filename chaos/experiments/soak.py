@@ -68,7 +68,7 @@ class Soak(Experiment):
     )
     must_hold = (
         "Nothing acknowledged is lost, nothing refused is seen, siblings are exact, nothing comes"
-        " back or crashes. Locks and leases have one holder, also in a loose database. Tokens and"
+        " back or crashes. Locks and leases have one holder, also in a merging database. Tokens and"
         " TTLs keep their promises, and no query finds an expired value. In"
         " the end everything is answered again, and replicas converge without a read."
     )

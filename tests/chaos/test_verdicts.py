@@ -151,7 +151,9 @@ def test_a_broken_store_fails_the_soak(bug, toxiproxy_bin, tmp_path):
 @pytest.mark.parametrize(
     "seed", [1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 6))]
 )
-def test_a_strict_database_is_linearizable_and_a_loose_one_is_not(seed, toxiproxy_bin, tmp_path):
+def test_an_ordered_database_is_linearizable_and_a_merging_one_is_not(
+    seed, toxiproxy_bin, tmp_path
+):
     assert run(toxiproxy_bin, tmp_path, "linearizable", seed=seed) == (PASS, {})
 
 
