@@ -1,7 +1,7 @@
-"""What exists before the first part of a node: settings, clocks, randomness, tasks and counters.
+"""What all parts of a node share: settings, clocks, randomness, tasks and counters.
 
-Constructors take it as `ctx`. It leads to no data and to no other node: a part gets every service
-that it uses as a further argument.
+Constructors take it as `ctx`. It gives no access to stored data or to other nodes: a part gets
+every service that it uses as a further argument.
 """
 
 import asyncio
@@ -68,7 +68,7 @@ def new_context(
     wall_ms: Callable[[], int],
     stopwatch_s: Callable[[], float] | None,
 ) -> NodeContext:
-    """The context of a node on the running event loop."""
+    """Create the context of a node, bound to the running event loop."""
     loop = asyncio.get_running_loop()
     stats = Stats(loop.time)
     return NodeContext(

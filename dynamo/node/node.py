@@ -41,30 +41,36 @@ CHECK_S = 0.5
 JOIN_RETRY_S = 0.1
 
 DIALLED_BACK_S_MAX = 2.0
-"""How long a starting node waits for peers. One of 0.4.0 may pause a second before it dials."""
+"""How long a starting node waits for its peers to connect back to it.
+
+A peer that runs release 0.4.0 may pause for a second before it connects.
+"""
 
 ARRIVAL_S = 0.25
-"""The time in which a client connects, after a Sentinel has named this node to it."""
+"""How long a stopping node keeps its ports open after it has withdrawn its Redis address.
+
+A client that has just been given this address by Sentinel discovery can still connect.
+"""
 
 DRAIN_S_MAX = 2.0
 POLL_S = 0.01
 
 
 class ClientServer(Protocol):
-    """The server of a front end. It can start again after a stop."""
+    """A server for one client protocol (HTTP or Redis). It can be started again after a stop."""
 
     async def start(self) -> None:
         """Listen."""
 
     async def stop(self) -> None:
-        """Stop listening, and close each connection between two requests."""
+        """Stop listening, and close each connection once its current request is answered."""
 
 
 class Node(Assembly):
     """A node of the cluster, without the protocols of its clients.
 
     Attributes:
-        servers: those of its front ends, which `drain` stops, the last one first.
+        servers: the servers for its clients, which `drain` stops in reverse order.
         is_withdrawn: it is about to stop, so no client should be sent to it.
     """
 
@@ -156,7 +162,7 @@ class Node(Assembly):
                 self.view.generations.stored(fact)
             except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
                 log.error("a stored fact is not valid", extra={"reason": str(error)})
-        self.reports.journal.changes.clear()  # stored facts were learned before this start
+        self.reports.journal.changes.clear()  # facts loaded from disk are not new
         self.view.on_change.append(self._on_fact)
         self.view.on_return.append(self._versions.on_return)
         await check_old_address(
@@ -186,7 +192,8 @@ class Node(Assembly):
             await self._restore.compare()
             await self._store_membership()
             await self.time.compare()
-            # Until then, peers would send it no messages, and take its terms without asking.
+            # Wait for the peers to connect back. Until then they would send this node no messages,
+            # and would take over its Paxos terms without asking it.
             await self._until(self.links.is_dialled_back, DIALLED_BACK_S_MAX)
             self._serves = not self.is_withdrawn
             log.info("joined", extra={"members": len(self.view.ring.nodes)})
@@ -248,7 +255,7 @@ class Node(Assembly):
         return None
 
     async def until_unfit(self) -> None:
-        """Wait until this node has left its cluster, and drain it just before.
+        """Wait until this node has left its cluster. It is drained just before it leaves.
 
         It should be stopped then, because other nodes send it requests as long as it runs.
 
@@ -270,17 +277,18 @@ class Node(Assembly):
             await asyncio.sleep(until_tick_s(CHECK_S))
 
     async def drain(self) -> None:
-        """Send the clients away, and only then stop serving. Every planned stop begins so."""
-        # 1. Leave `/ready` and the answers of all Sentinels.
+        """Disconnect the clients, then stop serving. Every planned stop begins with this."""
+        # 1. Fail `/ready`, and withdraw this node's address from all nodes' Sentinel answers.
         self.is_withdrawn = True
         if self.serving:
             await self.redis_addresses.withdraw()
-            # 2. Wait for the clients that are on their way, unless the whole cluster stops.
+            # 2. Wait for clients that were just directed here, unless the whole cluster is
+            # stopping.
             await self._until(lambda: not self.redis_addresses.ready(), ARRIVAL_S)
-        # 3. Close the ports, and each connection between two requests.
+        # 3. Close the ports, and each connection once its current request is answered.
         for server in reversed(self.servers):
             await server.stop()
-        # 4. Finish what is coordinated here. Peers forward further writes to the next primary.
+        # 4. Finish the requests coordinated here. Peers forward new writes to the next primary.
         self._serves, stats = False, self.ctx.stats
         await self._until(
             lambda: not (self.forwarded.at_work or stats.puts_at_work or stats.gets_at_work),

@@ -1,1 +1,1 @@
-"""Builds the parts of a node, and connects those of the paper with the extensions."""
+"""Builds the parts of a node, and connects the Dynamo paper's parts with the extensions."""

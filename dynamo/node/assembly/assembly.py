@@ -1,7 +1,8 @@
-"""Builds background work, requests and reports on `foundation.py`, and connects all parts.
+"""Builds a node's upper layers (background jobs, requests, reports) on top of `foundation.py`.
 
-Parts are built from the bottom up, so each constructor gets finished ones. A lower part reaches a
-higher one through a table of handlers or a list of listeners, which the higher one joins.
+Parts are built from the bottom up, so each constructor receives fully built dependencies. A lower
+part calls a higher part only through a handler table or a listener list, in which the higher part
+registers itself.
 """
 
 from abc import ABC, abstractmethod
@@ -96,8 +97,8 @@ class Assembly(Foundation, ABC):
         statistics: collects the metrics of the parts and front ends, and reports them.
         reports: builds the reports on this node and on the cluster for operators.
         request_log: logs single requests.
-        plans: changes the members.
-        elasticity: this node's part in moves of partitions.
+        plans: adds and removes cluster members.
+        elasticity: does this node's share of moving partitions between nodes.
         maintenance: the background jobs.
         regions: the link to other regions.
         forwarded: coordinates the writes that peers forward.
@@ -371,7 +372,7 @@ class Assembly(Foundation, ABC):
         self._parts.append(self.reports)
 
     def _serve(self) -> None:
-        """Enter the handlers of all parts. Large states are split only for peers."""
+        """Register the handlers of all parts. Large states are split only when they go to peers."""
         self._handlers |= merged(self._parts)
         large = LargeStateAnswers(
             self.replica.get, self.replica.put, part_bytes_max=self.config.siblings_bytes_max

@@ -44,7 +44,7 @@ from dynamo.storage.level_lock import LevelLock
 
 
 class Foundation:
-    """The parts on which requests and background work stand. `Assembly` adds those.
+    """The lower layers of a node. `Assembly` adds request handling and background jobs.
 
     Attributes:
         ctx: settings, clocks, randomness, tasks and counters.
@@ -63,10 +63,11 @@ class Foundation:
         witnesses: the nodes that have confirmed that this node's disk was not rolled back.
         links: the connections to other nodes.
         dispatch: sends requests to other nodes and to this one.
-        chunks: brings the chunks of large collections to where they are needed.
-        terms: the partitions whose ordered updates this node coordinates.
+        chunks: copies the chunks of large collections between nodes.
+        terms: this node's Paxos terms, for the partitions whose ordered updates this node
+            coordinates.
         replica: answers requests about the node's data.
-        upgrade: raises the level of the cluster.
+        upgrade: raises the cluster's feature level.
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
         user_publisher: publishes changes of users.
@@ -87,7 +88,7 @@ class Foundation:
         self.rng, self.stats = ctx.rng, ctx.stats
         self.wall_ms, self.stopwatch_s = ctx.wall_ms, ctx.stopwatch_s
         self._level_lock = level_lock
-        # The order matters: listeners are called in it, and some parts draw from `rng`.
+        # The order matters: listeners are called in this order, and some parts draw from `rng`.
         self._build_stores(engine, lineage)
         self._build_links(wire, level_max)
         self._build_senders()
@@ -139,7 +140,7 @@ class Foundation:
         self._publisher = Publisher(view, self._facts, self.links.gossip)
 
     def _build_senders(self) -> None:
-        """Stack the layers that `peers/dispatch.py` lists."""
+        """Build the layers that an outgoing request passes, as listed in `peers/dispatch.py`."""
         ctx, view, objects = self.ctx, self.view, self.stores.objects
         state_bytes_max = ctx.config.siblings_bytes_max
         epochs = Epochs(view, self._facts, self.links.peers)

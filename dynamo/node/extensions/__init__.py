@@ -1,1 +1,1 @@
-"""What stands on the parts of the Dynamo paper. Those parts import nothing from here."""
+"""Features built on top of the Dynamo paper's core. That core imports nothing from here."""

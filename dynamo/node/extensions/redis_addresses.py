@@ -1,8 +1,9 @@
-"""Asks the peers where they take Redis clients now, so that this node can send clients there.
+"""Polls the peers for their Redis addresses, so that this node can direct clients to them.
 
-The answer changes whenever a peer loses or regains its quorums, and counts only while that peer can
-be reached. So it is polled, and not spread by gossip. Below level 3 no peer is asked.
-A node that is about to stop tells its peers without being asked, from level 5 on.
+A peer's answer changes whenever it loses or regains its quorums, and is valid only while the peer
+is reachable. So addresses are polled, not gossiped. Below feature level 3 no peer is asked.
+
+From feature level 5 on, a node that is about to stop also notifies its peers.
 """
 
 import asyncio
@@ -36,7 +37,7 @@ cannot be reached, so its answer hardly ever changes.
 
 
 class RedisAddresses(Part):
-    """The nodes that take Redis clients, as far as this node knows.
+    """The nodes that accept Redis clients, as far as this node knows.
 
     Attributes:
         is_ready: whether this node accepts Redis clients; `api/readiness.py` sets it.
@@ -68,7 +69,7 @@ class RedisAddresses(Part):
         return found
 
     async def withdraw(self) -> None:
-        """Tell all nodes that this one takes no more clients, and wait until they know."""
+        """Tell the reachable nodes that this node accepts no more clients; await their replies."""
         if self._own and self._view.level >= WithdrawRedisAddress.level:
             requests = dict.fromkeys(sorted(self._view.reachable), WithdrawRedisAddress())
             await call_all(self._send, requests, INTERVAL_S)
@@ -108,7 +109,7 @@ class RedisAddresses(Part):
         for node, reply in replies.items():
             if isinstance(reply, DynamoError):  # the heartbeats decide whether it is down
                 continue
-            if reply.port and node in self._last_asked_round:  # or it has withdrawn meanwhile
+            if reply.port and node in self._last_asked_round:  # absent if it has withdrawn
                 self._peer_addresses[node] = Address(reply.host, reply.port)
             else:
                 self._peer_addresses.pop(node, None)

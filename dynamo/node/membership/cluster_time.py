@@ -75,7 +75,7 @@ class ClusterTime(Part):
         self._why_unsynchronised = ""
         self._wake = asyncio.Event()
         self._returned_s = -math.inf
-        # These run first, so that the other listeners see the time of the new voters.
+        # Registered first, so that later listeners see the cluster time after it is recomputed.
         view.on_return.insert(0, self._on_return)
         view.on_placement.insert(0, self._recount_and_wake)
 

@@ -72,10 +72,10 @@ class ClusterView:
         membership: the member records among them.
         properties: the bucket types and bucket properties among them.
         users: the users among them.
-        regions: the other regions among them, and what is shared with those.
-        generations: the flushes of buckets among them.
-        level: limits the features that this node uses, but not what it accepts from others
-            (`core/cluster/levels.py`).
+        regions: the facts about other regions, and about the buckets shared with them.
+        generations: the facts about bucket flushes.
+        level: the cluster's feature level. It limits the features that this node uses, but not what
+            it accepts from others (`core/cluster/levels.py`).
         ring: the placement of partitions, as it is on disk.
         reachable: the nodes that can be reached, including this one.
         lagging: the nodes whose disk or network does not keep up (`lag_monitor.py`).
@@ -349,7 +349,7 @@ class ClusterView:
         return self.preference_list(key, properties.n_val).primaries
 
     def ranked(self, nodes: Iterable[NodeId]) -> list[NodeId]:
-        """The nodes in their order, but those that lag last."""
+        """The nodes in the given order, except that lagging nodes come last."""
         return sorted(nodes, key=self.lagging.__contains__)
 
     def is_route_current(self, route: Route) -> bool:

@@ -58,7 +58,7 @@ class Heartbeats(Part):
         # Peers that have answered their last heartbeat, and get none until their next turn.
         self._idle_peers: set[NodeId] = set()
         self._intervals = 0
-        self._sent_at_s = defaultdict[NodeId, deque[float]](deque)  # of unanswered heartbeats
+        self._sent_at_s = defaultdict[NodeId, deque[float]](deque)  # unanswered heartbeats only
         self._round_trips_s = defaultdict[NodeId, float](float)
         view.on_change.append(self._on_fact)
 
@@ -99,7 +99,7 @@ class Heartbeats(Part):
                 self._detector.paused(overslept_s)
 
     def _is_suspicion_near(self) -> bool:
-        """Whether a peer would be suspect if it stayed silent for this interval and the next.
+        """Whether a peer would become suspected if it stayed silent for this interval and the next.
 
         The second interval allows for a pause of this node that is too short to be noticed.
         """
@@ -108,7 +108,7 @@ class Heartbeats(Part):
         return any(detector.phi(node, then_s) >= detector.suspect_phi for node in owing)
 
     def round_trip_s(self) -> float:
-        """The time in which half of the reachable peers answer: with this node, a majority."""
+        """The median heartbeat round trip to the reachable peers: the time to reach a majority."""
         now_s, sent_at_s = self._clock_s(), self._sent_at_s
         times_s = [
             max(self._round_trips_s[node], now_s - min(sent_at_s[node], default=now_s))
@@ -155,7 +155,7 @@ class Heartbeats(Part):
         return self._detector.phi(node, self._clock_s()) if owes else 0.0
 
     def opinion(self, node: NodeId) -> Opinion:
-        """Whether this node considers `node` up, suspect or down: up while it sends it requests."""
+        """Whether `node` is up, suspect or down. It counts as up while it is sent requests."""
         return Opinion.UP if node in self._view.reachable else self._judge(node)
 
     def _judge(self, node: NodeId) -> Opinion:

@@ -1,8 +1,9 @@
 """Finds out whether this node lags (`core/cluster/lag.py`), and learns which others do.
 
-A slow node asks its peers for their delays, and tells them its verdict in the same message. As each
-node judges only itself, all rank the primaries of a key alike, and do not compete to coordinate it.
-A cluster without a slow node sends nothing.
+A slow node asks its peers for their network and disk delays, and tells them in the same message
+whether it considers itself lagging. As each node judges only itself, all nodes rank a key's
+primaries in the same order, and do not compete to coordinate the key. A cluster without a slow node
+sends nothing.
 
 A lagging node still gets writes and counts for quorums, so a wrong verdict endangers no data.
 """
@@ -30,10 +31,10 @@ LEASE_S: Final = 4.0
 """How long a peer counts as lagging after it has said so, and the time limit for an answer."""
 
 BUSY_S: Final = 0.1
-"""A check that is this late demotes no node: a busy event loop delays all that it measures."""
+"""If a check runs this late, it marks no node as lagging: a busy event loop inflates all delays."""
 
 _PROBE: Final = (DeleteRow(Table.META, b"probe"),)
-"""A batch that is flushed and changes nothing."""
+"""A write that changes nothing, committed only to measure the disk's flush latency."""
 
 
 class LagMonitor(Part):
@@ -81,7 +82,8 @@ class LagMonitor(Part):
         sample = peers[:: self._heartbeats.turn_intervals]
         detector.check(delay_s, [*map(self._delays_s.get, sample)], now_s)
         self._note(view.me, is_lagging=detector.is_lagging)
-        # Sent before any write that this node passes on, so the peer does not send that back.
+        # This is sent before any write that this node forwards, so the peer already knows that this
+        # node lags, and does not forward the write back.
         for node in peers if was_lagging or detector.is_lagging else sample:
             self._send(node, CompareDelay(detector.is_lagging), LEASE_S, self._on_reply)
         self._probe_disk()
@@ -90,7 +92,7 @@ class LagMonitor(Part):
         return self._heartbeats.round_trip_s() + self._engine.commit_delay_s
 
     def _probe_disk(self) -> None:
-        """Keep the delay of an idle disk up to date."""
+        """Commit a no-op if the disk is idle, so that its measured latency stays current."""
         if not self._engine.queued_bytes:
             self._engine.commit(_PROBE, lambda _error: None)
 
@@ -104,7 +106,7 @@ class LagMonitor(Part):
         self._delays_s[node] = None if isinstance(reply, DynamoError) else reply.delay_ms / 1000
 
     def _note(self, node: NodeId, *, is_lagging: bool) -> None:
-        is_lagging &= node in self._view.reachable  # a node that restarts has forgotten its verdict
+        is_lagging &= node in self._view.reachable  # it may restart, which resets its verdict
         if is_lagging != (node in self._view.lagging):
             self._view.lagging ^= {node}
             log.warning(

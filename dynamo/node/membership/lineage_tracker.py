@@ -61,7 +61,7 @@ class LineageTracker(Part):
         self._store.write(lineage)
 
     async def tick(self) -> None:
-        """Store a new point if anything was written since the last, and the points of peers.
+        """Save the peers' lineage points, and a new point for this disk if it was written to.
 
         Raises:
             StorageError: the lineage could not be written.
@@ -84,10 +84,10 @@ class LineageTracker(Part):
 
 
 class LineageAnnouncer(Part):
-    """Sends the last point of this node's lineage to its peers.
+    """Sends peers the latest point in this data directory's history, so they can detect a rollback.
 
-    They are sent none until the backup that the node started on, if any, was accepted. So a wrong
-    backup can still be replaced.
+    If the node started from a backup, nothing is sent until that backup has been accepted. So a
+    wrong backup can still be replaced.
     """
 
     def __init__(

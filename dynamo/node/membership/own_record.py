@@ -77,8 +77,8 @@ class OwnRecord(Part):
             refill: is told if the disk was lost.
             peers: the connections to other nodes.
             gate: says whether this node is shut out.
-            start: random bytes of this process's start.
-            refused_s_max: how long the name may be taken by the previous process.
+            start: random bytes that identify this run of the process.
+            refused_s_max: how long the previous process may still occupy this node's name.
         """
         self.has_joined = False
         self.removed = False

@@ -103,7 +103,7 @@ class Upgrade(Part):
         ]
 
     def program(self) -> Program:
-        """This node's version and levels."""
+        """This node's release version and feature levels."""
         return own_program(self._lock, self.level_max)
 
     def programs(self) -> dict[NodeId, Program | None]:

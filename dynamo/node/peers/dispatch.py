@@ -2,11 +2,11 @@
 
 A request to a peer passes these layers; each passes on what it does not handle:
 
-    put_batches.py      joins the small writes of one turn of the loop (of clients, and hints)
+    put_batches.py      batches the small writes and hints of one event loop iteration
     chunked_puts.py     supplies the chunks of a large collection (in `node/extensions/chunks/`)
     dispatch.py         answers here if this node is the receiver
     large_states.py     cuts a large state into parts
-    epochs.py           brings a peer that is behind up to the placement, and sends again
+    epochs.py           sends the current placement to an outdated peer, and retries
     rpc/peers.py        finds the connection
     rpc/caller.py       frames the request, and turns what comes back into its reply or an error
 """

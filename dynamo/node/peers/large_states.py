@@ -182,7 +182,7 @@ class LargeStateTransfer:
 
 
 class LargeStateAnswers(Part):
-    """Answers the peers that send or request a state, which may be large."""
+    """Handles peers' requests to read or store a key's state, in several parts if it is large."""
 
     def __init__(
         self,

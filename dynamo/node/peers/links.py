@@ -177,7 +177,7 @@ class Links(Part):
         await self.server.start(self._config.rpc_address)
 
     def is_dialled_back(self) -> bool:
-        """Whether all peers that this node reaches send it their requests too."""
+        """Whether every reachable peer has also connected back and sent this node a request."""
         return self._view.reachable - {self._view.me} <= self.server.callers
 
     def keep(self) -> None:
@@ -225,7 +225,7 @@ class Links(Part):
 
     def _on_connected(self, node: NodeId) -> None:
         self.heartbeats.on_connected(node)
-        # A peer that starts waits for a first request (`is_dialled_back`).
+        # Send a heartbeat at once: a starting peer waits for a first request (`is_dialled_back`).
         self.peers.send(node, Heartbeat(), HANDSHAKE_S_MAX, lambda _node, _reply: None)
 
     def _on_outcome(self, node: NodeId, ok: bool) -> None:

@@ -1,4 +1,4 @@
-"""The ways to send a request to a node, as one value for the layers above."""
+"""Bundles the functions that send a request to a node, for the layers above."""
 
 from dataclasses import dataclass
 
@@ -8,12 +8,12 @@ from dynamo.node.peers.epochs import Epochs
 
 @dataclass(frozen=True, slots=True)
 class Senders:
-    """The ways to send a request to a node, also to this one.
+    """The functions that send a request to any node, including this node.
 
     Attributes:
-        send: sends it at once.
-        send_batched: the small writes of one turn of the loop share a message.
-        epochs: catches up with a node that has refused a request for its old placement.
+        send: sends a request at once.
+        send_batched: combines the small writes of one event loop iteration into one message.
+        epochs: fetches the newer placement from a node that has refused a request as outdated.
     """
 
     send: Send

@@ -3,7 +3,7 @@
 1. It stays a replica until its partitions have moved. From then on it stores nothing new.
 2. It drops its copies once their replicas confirm them (`sync/orphans.py`), and gives its hints
    for nodes that are away to others.
-3. It sends its clients away, as before any stop (`Node.drain`), and says that it is empty.
+3. It disconnects its clients, as before any stop (`Node.drain`), and reports that it is empty.
 4. The next placement lists it as gone, and the process exits. Its name stays removed.
 """
 
@@ -43,11 +43,11 @@ class Decommissioner(Part):
     """Hands over the remaining data of this node when it leaves the cluster.
 
     Attributes:
-        is_dismissed: this node leaves and is no replica any more, so it must store nothing new.
+        is_dismissed: this node is leaving and is no longer a replica, so it must store nothing new.
         should_close: it is dismissed and holds nothing, so its clients should leave.
-        is_closed: they have left, and it takes no requests. `Node` sets this.
+        is_closed: its clients have left, and it accepts no requests. `Node` sets this.
         is_empty: it is closed, and has finished the requests that were in flight.
-        obstacle: why a hint could not be handed over; "" if none is left for that reason.
+        obstacle: why a hint could not be handed over; "" if no hint is stuck.
     """
 
     def __init__(

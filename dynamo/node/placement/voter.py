@@ -37,7 +37,7 @@ _HEAD_BYTES: Final = _ID_BYTES + 8
 
 
 class VoteRecord:
-    """The row in which a node keeps its votes.
+    """The stored record of this node's votes on partition placements.
 
     Attributes:
         disk_id: identifies this node's disk; b"" until it is stored there.
@@ -60,7 +60,7 @@ class VoteRecord:
         self.born_ms = int.from_bytes(row[_ID_BYTES:_HEAD_BYTES], "big")
 
     def store(self, disk_id: bytes, on_commit: OnCommit) -> None:
-        """Write the row with this id of the disk."""
+        """Write the record to disk under `disk_id`, which is adopted once the commit succeeds."""
 
         def ended(error: StorageError | None) -> None:
             if error is None:

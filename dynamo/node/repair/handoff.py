@@ -13,8 +13,8 @@ more must not be sent.
 If the target was removed, or the key has moved away from it, a hint is sent to the current
 primaries of the key, and dropped after all of them have confirmed.
 
-Hints of large collections have no chunks, and copying these may take long. So a second task
-delivers them, and the other hints do not wait for it.
+Hints of large collections do not include the chunks, and copying the chunks may take long. So a
+second task delivers these hints, and the other hints do not wait for it.
 
 Hints that cannot be delivered stay until they are not needed any more (`hint_expiry.py`).
 """
@@ -116,7 +116,7 @@ class Handoff(Part):
             view: the cluster.
             stores: this node's data.
             is_serving: whether this node accepts requests.
-            send: sends a request to a node, and joins the writes of one turn of the loop.
+            send: sends a request to a node, batching the writes of one event loop iteration.
             deliver_head: delivers the hint of a large collection.
         """
         self._view = view

@@ -43,7 +43,10 @@ LOG_EVERY = 1000
 
 
 class Conditions(Protocol):
-    """Judges the conditions that extensions send with reads and writes. Gets and puts have none."""
+    """Checks the conditions (Paxos ballots and stamps) that extensions attach to reads and writes.
+
+    Plain gets and puts have no condition.
+    """
 
     def admits(self, key: bytes, condition: bytes, /) -> bool:
         """Whether a read with this condition may be answered now."""
@@ -102,7 +105,7 @@ class Replica(Part):
         """Merge a state into the copy or the hint, and answer when it is on disk.
 
         A hint that would exceed the limits for siblings is answered with `BadRequest`. Nothing is
-        stored then, nor if this raises.
+        stored in that case, or if this method raises.
 
         Raises:
             BadRequest: the hint is for an invalid node id.
@@ -110,7 +113,7 @@ class Replica(Part):
             HintsFull: there is no free space for the hint.
             NoRoom: there is no free space for the copy.
             NotReady: this node is leaving.
-            Outranked: its condition does not hold.
+            Outranked: the write's stamp is below what this replica has promised.
             Overloaded: too many writes wait for the disk.
             StorageError: the disk cannot be read.
         """
@@ -133,7 +136,7 @@ class Replica(Part):
             raise
 
     def check_condition(self, key: bytes, condition: bytes) -> None:
-        """Refuse a write whose condition does not hold."""
+        """Raise if a write has a condition (its ordering stamp) that this replica must refuse."""
         if condition:
             self._conditions.check_write(key, condition)
 
@@ -145,7 +148,7 @@ class Replica(Part):
         """Check that there is space for a hint now.
 
         Raises:
-            HintsFull: there is none.
+            HintsFull: there is no space.
             StorageError: the disk cannot be read, or the state refers to chunks.
         """
         _check_is_whole(state)
@@ -180,7 +183,7 @@ class Replica(Part):
         Raises:
             BadRequest: the request is for hints of an invalid node id.
             Corrupted: the record is damaged.
-            Outranked: its condition does not hold.
+            Outranked: the read's ballot is below what this replica has promised.
             StorageError: the disk cannot be read.
         """
         if not self.admits(request.key, request.ballot):
@@ -227,7 +230,7 @@ class Replica(Part):
         try:
             if hint_for is not None:
                 hint = self._hints.get(hint_for, key) or MISSING
-                if roots_of(hint):  # it has no chunks, so it is no copy
+                if roots_of(hint):  # a large collection's hint lacks the chunks: not a copy
                     return MISSING
                 return clock_of(hint) if version_only else hint
             data = self._objects.clock(key) if version_only else self._objects.get(key)
@@ -302,7 +305,7 @@ class Replica(Part):
 
 
 def _check_is_whole(state: bytes) -> None:
-    """Refuse to stand in for a state with chunks, since the older of them are not here."""
+    """Refuse to be a stand-in for a large collection, since this node lacks its older chunks."""
     if roots_of(state):
         refusal = StorageError("only its primaries can store a large collection")
         refusal.definite = True

@@ -1,4 +1,4 @@
-"""Notes when nodes go away and return, when moves begin and end, and what gossip brings."""
+"""Records when nodes fail and return, when partition moves begin and end, and gossiped changes."""
 
 from collections import deque
 from collections.abc import Callable
@@ -18,12 +18,12 @@ CHANGES_MAX: Final = 50
 
 
 class Journal:
-    """The node failures, moves and new facts that this node has noticed since its start.
+    """The node failures, partition moves and gossiped facts that this node has seen since start.
 
     Attributes:
         events: the most recent events, oldest first.
         away_since_ms: since when each unreachable node has been unreachable.
-        opinion_since_ms: when the opinion of each node last changed.
+        opinion_since_ms: when each node's status (up, suspect or down) last changed.
         changes: the most recent new facts, oldest first.
     """
 

@@ -57,10 +57,10 @@ class Reports(Part):
 
     Attributes:
         own: the reports about this node alone.
-        report_requests: asks all members.
-        recorder: the recent past of this node's metrics.
-        moves: how far the current move is.
-        journal: what this node has noticed since its start.
+        report_requests: requests reports from all members.
+        recorder: the recent history of this node's metrics.
+        moves: the progress of the current rebalancing (partitions moving between nodes).
+        journal: the cluster events that this node has seen since its start.
     """
 
     def __init__(
@@ -230,12 +230,12 @@ class Reports(Part):
         )
 
     def origins(self) -> Origins:
-        """The members and regions by which actors are named."""
+        """The cluster's members and regions, for mapping a clock's actor ids to their names."""
         members = [record.node_id for record in self._view.membership.all()]
         return Origins(self._cluster_name, members, self._view.regions.region_config)
 
     def gossip(self) -> Gossip:
-        """This node's opinion of each member, and the last changes that it has learned."""
+        """Each member's status as this node sees it, and the latest changes learned by gossip."""
         view, opinion, journal = self._view, self._heartbeats.opinion, self.journal
         since_ms = journal.opinion_since_ms
         return Gossip(

@@ -1,4 +1,4 @@
-"""The reasons for which a key request leaves its batch, of all kinds of requests."""
+"""The reasons why a request of any kind leaves its batch and takes the slow path."""
 
 import enum
 

@@ -71,10 +71,11 @@ class WriteAttempt(Struct, eq=False):
     Attributes:
         route: the replicas that were chosen.
         sends_until_s: loop time after which its state must not be sent any more.
-        read_condition: sent with its read, which replicas may then refuse. A put has none.
-        write_condition: the same for its state.
-        is_cached: its batch has just read the local copy, so a small one is in the page cache.
-        written: the encoded state with its dot; empty if it left a missing key missing.
+        read_condition: the Paxos ballot sent with the read, which replicas may refuse. Empty for a
+            put.
+        write_condition: the ordering stamp sent with the new state, which replicas may refuse.
+        is_cached: its batch has just read the local copy, so a small copy is in the page cache.
+        written: the encoded state with its dot; empty if the key did not exist and was not created.
     """
 
     route: Route | None = None

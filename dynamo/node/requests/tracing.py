@@ -183,7 +183,7 @@ class TraceRecorder:
         self._met_s = self._clock_s()
 
     def of_version(self, clock: bytes, term: int | None = None) -> None:
-        """Set the clock of what the read returns or the write stores, and the write's term."""
+        """Record the clock of the version that was read or written, and a write's Paxos term."""
         self._term = term
         self._version = version_tag(clock)
 

@@ -1,1 +1,1 @@
-"""The data of a node, and what it notes about their changes."""
+"""A node's stored data, and the tracking of changes to it."""

@@ -166,7 +166,7 @@ class Stores(Part):
         return self.objects.get(key), hints
 
     def may_lack(self, key: bytes) -> bool:
-        """Whether this node may have lost a write of a key, so that its copy counts for no read."""
+        """Whether this node may have lost a write of a key, so its copy cannot count towards R."""
         return key in self.objects.unverified.keys or self.refill.may_lack(key)
 
     def known(self, key: bytes) -> Siblings:

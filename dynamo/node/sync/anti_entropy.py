@@ -1,10 +1,10 @@
 """Anti-entropy: compares this node's data with its peers', and repairs differences (Dynamo 4.7).
 
-At an interval, and immediately after a node returns or a move ends, this node compares its
-hash trees with those of the next peer that it shares partitions with (`comparison.py`). For each
-key that differs, both clocks are read, and each side is sent what it lacks. This finds everything
-that hints and read repair have missed, and restores keys whose records are damaged or lost. A
-node that is getting its missing data in bulk is left alone meanwhile (`stores/inflow.py`).
+At an interval, and immediately after a node returns or a partition move ends, this node compares
+its hash trees with those of the next peer that it shares partitions with (`comparison.py`). For
+each key that differs, both clocks are read, and each side is sent what it lacks. This finds
+everything that hints and read repair have missed, and restores keys whose records are damaged or
+lost. A node that is getting its missing data in bulk is left alone meanwhile (`stores/inflow.py`).
 
 A state is sent in the same turn of the event loop in which it is read, and merged in the turn in
 which it arrives. Collecting deleted keys relies on this: no old state may be kept in memory.

@@ -66,7 +66,7 @@ class CopyBudget:
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
 
     def pace_of(self, partition: int) -> Pace:
-        """The kind of a copy of this partition."""
+        """The pace for copying this partition: refilling a lost replica, or a planned move."""
         return Pace.REFILL if self.lacks_replica(partition) else Pace.MOVE
 
     def _rate_min(self, partition: int) -> float:

@@ -29,7 +29,7 @@ from dynamo.storage.ranges import Range, range_of
 from dynamo.storage.records import partition_prefix
 
 FetchPromises = Callable[[NodeId, Sequence[int]], Awaitable[None]]
-"""Adopts what a node has promised for some partitions, before their keys are copied from it."""
+"""Fetches and adopts a node's Paxos promises for partitions, before their keys are copied."""
 
 
 @dataclass(slots=True)

@@ -42,7 +42,7 @@ _States = list[tuple[bytes, bytes]]
 """Encoded keys with their states."""
 
 MergeChunked = Callable[[NodeId, _States, float, Pace], Awaitable[None]]
-"""Merges states whose chunks must be fetched first. Takes their sender and time of arrival too."""
+"""Fetches the chunks of states, then merges them. Arguments: peer, states, arrival time, pace."""
 
 
 class StatePuller(Part):
@@ -51,7 +51,8 @@ class StatePuller(Part):
     Attributes:
         page_bytes_max: the size limit for the keys or states in one message.
         pulled_bytes: the size of all keys, states and chunks that have arrived.
-        on_chunks: called after each page of chunks, as one key may take long.
+        on_chunks: called after each page of chunks, to report progress while one large key is being
+            copied.
     """
 
     def __init__(
@@ -115,7 +116,7 @@ class StatePuller(Part):
         return pulled
 
     async def pull_large(self, peer: NodeId, key: bytes, pace: Pace) -> bytes:
-        """Fetch and merge one state of any size, and return it or `MISSING`. Paces only chunks."""
+        """Fetch and merge one state of any size; return it or `MISSING`. Only chunks are paced."""
 
         def states_in(held: CopyHeld) -> _States:
             return [] if held.data == MISSING else [(key, held.data)]
@@ -135,7 +136,7 @@ class StatePuller(Part):
     ) -> R:
         """Ask a peer, and return its reply once the states in it are merged and on disk.
 
-        Their chunks are fetched at `pace`. The caller charges the states themselves.
+        Their chunks are fetched at `pace`. The caller charges the pacer for the states themselves.
 
         Raises:
             DynamoError: the peer did not answer, a state does not decode, or the disk refused.
@@ -184,5 +185,5 @@ def charge_ms(ctx: NodeContext, pace: Pace, units: float) -> int:
 
 
 def state_units(states: Sequence[bytes]) -> float:
-    """The units of the pacer for reading or storing these states, or chunks."""
+    """The cost, in pacer units, of reading or storing these states or chunks."""
     return max(len(states) / PAGE_KEYS_MAX, sum(map(len, states)) / UNIT_BYTES)

@@ -1,7 +1,7 @@
 """Compares a key whose record was lost with all its other primaries (`storage/unverified.py`).
 
-This is the refill of one key. A write that this node has acknowledged and lost may be on only one
-other primary, so fewer than all would not do.
+This restores one key as a refill restores a lost disk. All other primaries must be asked, because a
+write that this node has acknowledged and then lost may survive on only one of them.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -21,7 +21,7 @@ RETRY_S: Final = 0.5
 
 
 class Verifier(Part):
-    """Lets replaced records count for reads again."""
+    """Re-fetches keys whose local record was lost, so that this replica counts for reads again."""
 
     def __init__(
         self,

@@ -92,7 +92,8 @@ class TombstoneAnswers(Part):
             view: the cluster.
             time: the cluster time.
             stores: this node's data.
-            forget_detached: drops the detached writes of a key.
+            forget_detached: drops the writes of a key that this node coordinated without a local
+                copy (*detached* writes).
             has_detached: whether there are any detached writes.
         """
         self._view = view

@@ -11,7 +11,8 @@ the value can be in flight, and only then do A, B and C remove the key.
     rounds     every few seconds, all nodes are asked for their clocks, once for all keys
                (`rounds.py`)
     check      the owner of a partition goes through its tombstones; those that it has stored since
-               the round that counts are left for later
+               the *first round* (a clock round at least two waits ago, see the proof) are left for
+               later
     ask        each primary of a key: do you hold exactly this tombstone, and has no value been
                removed since that round? All other nodes, once for many partitions: do you hold
                nothing in them, and has nothing been removed? Nodes that cannot confirm this are
@@ -25,8 +26,8 @@ keys, regardless of the number of nodes. It needs no memory while it waits.
 The proof
 =========
 A copy is *stale* if it has a value that the tombstone has seen. S is `stragglers_s_max`, and H is
-the time limit of a handshake. Three rounds count: the first, the middle and the last. Between them
-are two *waits*, in each of which the clock of every node advances by 3 S + H.
+the time limit of a handshake. The proof uses three clock rounds: the first, the middle and the
+last. Between them are two *waits*, in each of which the clock of every node advances by 3 S + H.
 
 1. Disks. After the end of the first round, no node can read a stale copy from its disk. When it is
    asked after the last round, each node holds nothing but the tombstone, and has removed no value
@@ -159,9 +160,9 @@ class TombstoneCollector(Part):
     """Collects the tombstones of the partitions that this node owns.
 
     Attributes:
-        other_proofs: each returns the proof for an encoded key that also has copies outside this
-            cluster; else None.
-        waiting_for: how many keys the last check has left to each such proof.
+        other_proofs: callbacks that return, for an encoded key with copies in other regions, the
+            protocol that decides when its tombstone is safe to collect; else None.
+        waiting_for: for each such protocol, how many keys still waited for it after the last pass.
     """
 
     def __init__(
@@ -183,7 +184,7 @@ class TombstoneCollector(Part):
             time: the cluster time.
             stores: this node's data.
             store: the list of deleted keys.
-            rounds: find the time before which nothing can have an effect any more.
+            rounds: polls all nodes' clocks, to find when old messages can no longer arrive.
             questions: makes the questions about keys of some partitions.
             allowance: the minimum rate, whatever the pacer allows.
         """
@@ -278,8 +279,9 @@ class TombstoneCollector(Part):
         async for partition, page in self._paced(partitions):
             if not (listed := self._store.keys_in(page)):
                 continue
-            # A pass over millions of keys must follow the rounds. Against an old round, writes of
-            # other keys or a restart make every key look recently changed (`stores/watch.py`).
+            # A pass over millions of keys must switch to each newly settled clock round. Compared
+            # with an old round, writes of other keys or a restart make every key look recently
+            # changed (`stores/watch.py`).
             for proof, check in [*checks.items()]:
                 if check is None or check.settled is not (proof or self._rounds).settled:
                     await finish(proof)

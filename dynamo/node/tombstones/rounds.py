@@ -65,7 +65,7 @@ class ClockRounds(Part):
         is_needed: Callable[[], bool],
         settle_s: float,
     ) -> None:
-        """Start without a settled round.
+        """Prepare the polling of clocks. `settled` is None until both waiting periods have passed.
 
         Args:
             ctx: the node.

@@ -1,12 +1,14 @@
-"""Copies the chunks of large collections to their new replicas before a quorum depends on these.
+"""Pre-copies the chunks of large collections to a partition's new replicas, before it moves.
 
-A replica refuses a head until it has all chunks, so a joint partition could take no write of such a
-key while it is copied. The partition therefore stays queued (`core/moves/waves.py`) while its first
-old replica sends the chunks in rounds, as Raft catches up a new server. Each round sends what was
-written during the one before, also to new keys. Rounds go on until the partition is joint.
+A replica refuses a collection's root record (its *head*) until it has all the chunks. While a
+partition is *joint* (its quorums need both the old and the new replicas), writes of such a key
+would therefore fail until the copy ends. So the partition move stays queued (`core/moves/waves.py`)
+while the first old replica sends the chunks in rounds, as Raft catches up a new server. Each round
+sends what was written during the previous round, including new keys. Rounds continue until the
+partition is joint.
 
-No head is sent, so this is no part of the proof in `core/cluster/placement.py`, and tombstones can
-be collected meanwhile. The receiver keeps the chunks pinned (`upkeep.py`).
+No root record is sent, so the proof in `core/cluster/placement.py` is not affected, and tombstones
+can be collected meanwhile. The receiver keeps the chunks pinned (`upkeep.py`).
 """
 
 import asyncio
@@ -37,20 +39,29 @@ log = logging.getLogger(__name__)
 ROUND_PAUSE_S: Final = 0.25
 
 SHORT_ROUND_S: Final = 1.0
-"""A client's write can wait for what is left after a round as short as this."""
+"""New replicas count as caught up after a copy round that took at most this long.
+
+Few chunks were written during so short a round, so a client's write can wait for their copy.
+"""
 
 STEADY_FACTOR: Final = 1.25
-"""If two rounds differ by less, further ones would not bring the new replicas closer."""
+"""New replicas also count as caught up if two successive rounds' times are within this factor.
+
+Further copy rounds would not shrink the backlog.
+"""
 
 FAILED_ROUNDS_MAX: Final = 20
-"""Then the partition becomes joint anyway, where it holds up no other and reports its obstacle."""
+"""After this many failed copy rounds, the partition's move starts without the pre-copied chunks.
 
-_UNIT_KEYS: Final = 16  # looking at this many collections takes the event loop about 1 ms
+The partition then no longer blocks the queued moves of others, and reports why it is stuck.
+"""
+
+_UNIT_KEYS: Final = 16  # collections per pacer unit; checking them takes about 1 ms
 
 
 @dataclass(slots=True)
 class _Rounds:
-    """The rounds of one partition. Its new replicas count as caught up until `caught_up_s`."""
+    """The copy progress of one partition. Its `targets` count as caught up until `caught_up_s`."""
 
     targets: Replicas
     caught_up_s: float = -math.inf
@@ -59,7 +70,7 @@ class _Rounds:
 
 
 class ChunksAheadOfMoves(Part):
-    """Sends the chunks of the queued partitions whose first old replica this node is."""
+    """Pre-copies chunks for each queued partition move in which this node is the first source."""
 
     def __init__(
         self, ctx: NodeContext, view: ClusterView, objects: ObjectStore, copier: ChunkCopier
@@ -78,7 +89,7 @@ class ChunksAheadOfMoves(Part):
         return {f"chunks ahead {number}": self._step for number in range(PARTITIONS_AT_ONCE)}
 
     def progress(self) -> ChunkProgress:
-        """The partitions with chunks on this node, and those whose new replicas have caught up."""
+        """Report which partitions have chunks here, and which of them need no more pre-copying."""
         sent = (
             partition
             for partition, rounds in self._rounds.items()
@@ -107,7 +118,7 @@ class ChunksAheadOfMoves(Part):
         )
 
     async def _step(self) -> None:
-        """Send the next partition's chunks in rounds, for as long as it is queued."""
+        """Pick the next queued partition, and send its chunks in rounds while it is queued."""
         placement = self._view.ring.placement
         if placement is None or not placement.queued:
             self._changed.clear()
@@ -147,7 +158,7 @@ class ChunksAheadOfMoves(Part):
             rounds.caught_up_s = self._clock_s() + ROUND_PAUSE_S + next_s
 
     def _collections(self, partition: int) -> Iterator[bytes]:
-        """The storage keys that have chunks, with one seek for each."""
+        """Yield the storage keys in a partition that have chunks, with one seek per key."""
         start: bytes | None = partition_prefix(partition)
         stop = after_prefix(partition_prefix(partition))
         while start and (rows := self._engine.scan(Table.CHUNKS, start, stop, 1)):
@@ -160,12 +171,12 @@ class ChunksAheadOfMoves(Part):
                 start = after_prefix(row_prefix(storage_key))
 
     async def _send(self, partition: int, storage_key: bytes, rounds: _Rounds) -> None:
-        """Send a key's chunks to its new replicas, unless one page would hold them."""
+        """Send a key's chunks to its new replicas, unless they all fit into one message."""
         if (key := self._objects.key_of(storage_key)) is None:
             return
         n = len(self._view.primaries(key))
         old = self._view.placement.replicas[partition][:n]
-        # Only the first round is paced. The others must keep up with the clients' writes.
+        # Only the first round is rate-limited. Later rounds must keep up with clients' writes.
         pace = Pace.MOVE if rounds.last_s == math.inf else Pace.NONE
         for node in rounds.targets[:n]:
             state = None if node in old else self._objects.get(key)

@@ -1,12 +1,12 @@
-"""Sends a replica the chunks of a large collection whenever it is sent the collection's head.
+"""Sends a replica the chunks of a large collection along with its root record (its *head*).
 
     usual     the chunks that this node has made go just ahead of their head: one round trip
     behind    the replica refuses the head; it is sent what it lacks, and the same request again
-    far off   the time of the request is up, so the refusal stands. The copy goes on, and then the
-              replica is sent what this node holds of the key by then
+    far off   the request times out first, so the write fails at this replica. The copy continues,
+              and then the replica is sent this node's current state of the key
 
-So a head is never sent later than its request allows (`node/tombstones/collector.py`).
-A request without an epoch counts towards no quorum, so its chunks are copied at the pacer's rate.
+So a head is never sent after its request's deadline (`node/tombstones/collector.py`). A request
+without an epoch counts towards no quorum, so its chunks are copied at the pacer's rate.
 """
 
 import asyncio

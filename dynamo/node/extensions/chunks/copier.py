@@ -1,10 +1,11 @@
-"""Copies the chunks of large collections: the receiver names those it lacks, any holder sends.
+"""Copies the chunks of large collections: the receiver lists what it lacks, a holder sends it.
 
-Both ends pin the tries, so a copy ends however often the key is written meanwhile. A copy carries
-no head. So clients see nothing of it, and no time limit of `node/tombstones/collector.py` applies.
+Both ends pin the collection's chunk tries, so a copy finishes however often the key is written
+meanwhile. A copy does not include the key's root record. So it is invisible to clients, and no time
+limit of `node/tombstones/collector.py` applies.
 
 The pacer slows a copy down only while no client waits for it (`paced_copy.py`), because a replica
-takes no write of a key until it has caught up with it. Any long copy pauses for half of the time.
+accepts no write of a key until it has the key's chunks. Any long copy pauses for half of the time.
 """
 
 import asyncio
@@ -39,7 +40,10 @@ SHORT_PAGES: Final = 8
 """A copy of more pages counts as long. Catching up on a few writes takes one per trie level."""
 
 HELD_CHUNKS_MAX: Final = 128
-"""A read holds the chunks that it fetched last, since large ones evict others from the cache."""
+"""How many of its most recently fetched chunks a read keeps in memory.
+
+The chunk cache is not enough, because large chunks evict others from it.
+"""
 
 QUICK_S: Final = 0.25
 PAUSE_S_MAX: Final = 0.01
@@ -165,7 +169,7 @@ class ChunkCopier(Part):
         return 0.0 if running is None else self._clock_s() - running.began_s
 
     def hurry(self, node: NodeId, key: bytes) -> None:
-        """End the pacing of the running copy of a key's chunks to `node`, if there is one."""
+        """Lift the rate limit from the running copy of a key's chunks to `node`, if any."""
         if running := self._running.get((node, key)):
             running.paced.hurry()
 

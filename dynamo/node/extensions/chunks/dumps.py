@@ -103,11 +103,11 @@ class DumpedChunks:
     async def restore(self, pieces: Sequence[TriePiece]) -> None:
         """Store and pin dumped chunks at their keys' primaries.
 
-        A primary that lags or misses some gets them later, when the key itself is restored.
+        A primary that lags or misses some chunks gets them later, when the key itself is restored.
 
         Raises:
             BadRequest: a piece is malformed.
-            DynamoError: less than half of the primaries in reach have stored one.
+            DynamoError: fewer than half of a key's reachable primaries have stored its pieces.
         """
         view, errors = self._view, list[DynamoError]()
 

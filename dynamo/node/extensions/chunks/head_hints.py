@@ -1,10 +1,10 @@
-"""Keeps and delivers the hints of large collections. Such a hint has a head, but no chunks.
+"""Hinted handoff for large collections, whose hints hold the root record but no chunks.
 
-It records which write its target has missed. That write is acknowledged, so primaries hold it or
-a later one. The target is sent what they hold at the time of the delivery. So the hint pins no
-chunks, stays small, and is right however the key has been changed since.
+Such a hint only records which write its target has missed. That write was acknowledged, so the
+primaries hold it or a later write. On delivery, the target is sent the primaries' current state. So
+the hint pins no chunks, stays small, and remains valid however the key has changed since.
 
-Such a hint is no copy of its write: it never counts towards W, and no read sees it.
+Such a hint is not a copy of the write: it never counts towards W, and reads ignore it.
 """
 
 from functools import reduce
@@ -27,7 +27,7 @@ from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
 
 
 class HeadHints(Part):
-    """Stores hints with heads, and brings their targets up to date for `Handoff`."""
+    """Stores the hints of large collections, and delivers them on behalf of `Handoff`."""
 
     def __init__(
         self,
@@ -64,14 +64,14 @@ class HeadHints(Part):
         )
 
     async def deliver(self, node: NodeId, target: NodeId, key: bytes) -> None:
-        """Send a node the state of a key that has the writes of the hint for `target`.
+        """Send `node` a state of the key that includes the writes in the hint for `target`.
 
         Raises:
-            DynamoError: the node may still lack them.
+            DynamoError: the node may still lack those writes.
         """
         clock_s = self._ctx.clock_s
-        # No state may wait long in memory (`node/tombstones/collector.py`), so it is read again
-        # after a slow copy.
+        # A state must not wait long in memory (`node/tombstones/collector.py`), so it is read again
+        # after a slow copy of its chunks.
         for is_first in (True, False):
             until_s = clock_s() + self._timeout_s
             state, held = await self._current(node, target, key)
@@ -84,9 +84,9 @@ class HeadHints(Part):
         raise ChunksMissing("the primaries of a large collection answer too slowly")
 
     async def _current(self, node: NodeId, target: NodeId, key: bytes) -> tuple[Siblings, Siblings]:
-        """The state to send, and the one that `node` holds."""
+        """Read the primaries. Returns the state to send, and the state that `node` holds now."""
         view, primaries = self._view, self._view.primaries(key)
-        # Waiting for a primary that lags would use up the time that `deliver` has.
+        # Skip lagging primaries: waiting for them would use up the timeout of `deliver`.
         asked = filter((view.reachable - (view.lagging - {view.me, node})).__contains__, primaries)
         replies = await call_all(
             self._send, dict.fromkeys(asked, ReplicaGet(key, "", False)), self._timeout_s
@@ -108,8 +108,8 @@ class HeadHints(Part):
         for primary in primaries:
             if not (view.is_removed(primary) or _has_answered(replies.get(primary))):
                 raise NotReady(f"only {primary} may hold the write of a hint")
-        # No primary has the hint's head any more, so its chunks are lost. A small sibling in the
-        # hint is not, and is delivered without the entries of the lost heads.
+        # No primary has the hinted version of the collection any more, so its chunks are lost.
+        # Siblings in the hint that need no chunks are intact, so only those are delivered.
         return state.merge(_without_heads(hint)), held
 
 
@@ -118,6 +118,6 @@ def _has_answered(reply: CopyHeld | DynamoError | None) -> bool:
 
 
 def _without_heads(state: Siblings) -> Siblings:
-    """The entries of a state that have live values, but no head."""
+    """The entries of a state that have live values and do not refer to chunks."""
     entries = state.entries.items()
     return Siblings({a: one for a, one in entries if one[1] and not roots_in(Siblings({a: one}))})

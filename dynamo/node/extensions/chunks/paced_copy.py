@@ -1,6 +1,7 @@
-"""Charges the pages of a background copy of chunks to the pacers of its source and its receiver.
+"""Rate-limits a background copy of chunks, using the pacers of its source and its receiver.
 
-Pages are charged, and not the size in the head, because a copy skips what the receiver has.
+The pages actually sent are charged, not the collection's total size, because a copy skips the
+chunks that the receiver already has.
 """
 
 import asyncio
@@ -16,11 +17,11 @@ from dynamo.node.tasks import woken
 from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, Pace, ReadChunks
 
 PIN_S: Final = int(1.5 * PAUSE_S_MAX)
-"""The shortest pin that outlasts a pause."""
+"""The minimum time for which a rate-limited copy pins its chunks: longer than any pause."""
 
 
 class PacedCopy:
-    """Wraps both ends of one copy of chunks. With `Pace.NONE` it changes nothing."""
+    """Adds rate limiting to the reads and stores of one chunk copy. `Pace.NONE` disables it."""
 
     def __init__(
         self, ctx: NodeContext, pace: Pace, on_pulled: Callable[[int], None] | None
@@ -34,14 +35,14 @@ class PacedCopy:
         self._is_source_pinned = False
 
     def hurry(self) -> None:
-        """End the pacing, because a client waits for this copy."""
+        """Lift the rate limit, because a client is waiting for this copy."""
         self._pace = Pace.NONE
         self._hurried.set()
 
     async def read(
         self, source: Callable[[ReadChunks], Awaitable[ChunksHeld]], request: ReadChunks
     ) -> list[bytes]:
-        """Read a page, and note the pause that it costs."""
+        """Read a page of chunks from the source, and record the pause that the pacers ask for."""
         if self._pace:
             burst_bytes = max(int(self._ctx.pacer.burst() * UNIT_BYTES), PAGE_BYTES_MIN)
             request = replace(
@@ -61,10 +62,11 @@ class PacedCopy:
     async def fill(
         self, receiver: Callable[[FillTries], Awaitable[ChunksWanted]], page: FillTries
     ) -> ChunksWanted:
-        """Store a page, and pause. A pause that is left out is added to the next by the pacer."""
+        """Store a page at the receiver, then pause. The pacer adds a skipped pause to the next."""
         pause_s, self._pause_ms = min(self._pause_ms / 1000, PAUSE_S_MAX), 0
         wanted = await receiver(replace(page, pin_s=max(page.pin_s, PIN_S)) if pause_s else page)
-        # A sender has a head that may not wait, and pays before its next key.
+        # After the last page only a receiver pauses. A sender must send the key's root record
+        # without delay, so it pauses before its next key instead.
         if pause_s and (self._on_pulled if wanted.is_complete else self._is_source_pinned):
             await woken(self._hurried, pause_s)
         return wanted

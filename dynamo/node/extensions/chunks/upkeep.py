@@ -110,9 +110,10 @@ class ChunkUpkeep(Part):
             await ended.wait()
 
     def _is_awaited(self, chunks: KeyChunks, pin: Pin) -> bool:
-        """Whether a pin holds the latest or an unfinished copy of a key that has no head here yet.
+        """Whether a pin protects chunks that were copied here ahead of their key's root record.
 
-        It stays for as long as the move or refill that is to bring the head.
+        Only the latest copy and unfinished copies count. Such a pin is kept until the partition
+        move or refill that will bring the root record has ended.
         """
         placement = self._view.ring.placement
         if placement is None or (pin.is_complete and pin is not chunks.last_copy):

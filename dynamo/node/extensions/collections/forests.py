@@ -1,10 +1,11 @@
-"""Gives requests the chunks of a large collection, and runs work too long for one loop turn.
+"""Gives requests the chunks of a large collection, and continues long operations in the background.
 
-That work belongs to the key and not to a request. It goes on when the client has given up. Its
-chunks go to the disk as they are made, pinned, and the next request finds the result. Updates of
-the key wait meanwhile, so that the result is still of use.
+An operation that is too long for one event loop iteration belongs to the key, not to a request, so
+it continues after the client has given up. Its new chunks are stored and pinned as they are made,
+and the next request finds the result. Updates of the key wait meanwhile, so that the result stays
+valid.
 
-On a nearly full disk the work stores nothing. It holds the chunks that it makes or lacks in memory.
+On a nearly full disk the operation stores nothing: it keeps new and fetched chunks in memory.
 """
 
 import asyncio
@@ -30,11 +31,14 @@ _RETRY_S: Final = 0.005
 _KEPT_FACTOR: Final = 10  # a result is kept for this multiple of the time that it took
 
 HELD_BYTES_MAX: Final = 16 * 2**20
-"""With less free space than this, long work holds its chunks in memory: this many for all keys."""
+"""The most bytes of chunks that background operations keep in memory, for all keys together.
+
+They use memory instead of the disk when the disk has less free space than this.
+"""
 
 
 class _HeldChunks(ChunksInMemory):
-    """Chunks in memory, and behind them the stored ones of their key."""
+    """Chunks of one key in memory. Other chunks are loaded from the key's stored chunks."""
 
     def __init__(self, stored: KeyChunks) -> None:
         self._stored = stored
@@ -43,7 +47,7 @@ class _HeldChunks(ChunksInMemory):
         return super().load(chunk_id) if chunk_id in self else self._stored.load(chunk_id)
 
     def take_slice(self, walk: TrieWalk) -> int:
-        """Hold the next chunks that the local head lacks; returns their size."""
+        """Load the walk's next chunks that the local copy does not use. Returns their size."""
         own = TrieSet(self._stored.load, partial=self._stored.newest_roots())
         walk.retry([*walk.lacking])
         found = dict(islice(walk.not_in(own, self._stored), SLICE_CHUNKS))
@@ -55,11 +59,11 @@ class _HeldChunks(ChunksInMemory):
 
 @dataclass(slots=True)
 class _LongWork:
-    """Work on one key that takes many turns of the loop, and its result.
+    """A background operation on one key that takes many event loop iterations, and its result.
 
-    `roots` are pinned for `kept_s` after the work. `timer` drops the result a second sooner.
-    While it `is_reserved` for the request that began it, no other update may outdate the result.
-    `head` has the roots of the local copy when it began.
+    `roots` are pinned for `kept_s` after the work. `timer` drops the result a second sooner. While
+    it `is_reserved` for the request that began it, no other update may outdate the result. `head`
+    lists the root chunks that the local copy had when the work began.
     """
 
     forest: Forest
@@ -117,9 +121,10 @@ class KeyForests(Part):
     def succeeded(self, key: bytes, forest: Forest, roots: Sequence[ChunkId] = ()) -> None:
         """Record that a read or update of a large collection has succeeded with `forest`.
 
-        An update passes the `roots` of its new head, whose new chunks go to the chunk store. Saved
-        background work that the request has used is kept for longer, but only while the key has
-        not changed: otherwise a repeated request would keep removed members on the disk.
+        An update passes the `roots` of the new version, whose new chunks then go to the chunk
+        store. Saved background work that the request has used is kept for longer, but only while
+        the key has not changed: otherwise a repeated request would keep removed members on the
+        disk.
         """
         if roots:
             self._hand_over(key, forest, roots)

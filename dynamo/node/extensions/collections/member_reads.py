@@ -83,7 +83,8 @@ class _QueryRun:
         content = self._content
         while content is not None and is_chunked(content.root) and self._waiting:
             if (query := self._waiting[-1]).kind in (None, content.kind):
-                # A query that has missed a chunk goes on at once, or that could be evicted again.
+                # A query that was waiting for a missing chunk resumes even if the time slice is
+                # over. Otherwise the fetched chunk could be evicted again before it is used.
                 if self._selector is None and self.forest.is_slice_over:
                     return None
                 one = self._selector = self._selector or Selector(content.root, content.kind, query)
@@ -123,7 +124,7 @@ class MemberReads(Part):
         return {SelectMembers: self._select}
 
     def answer_now(self, key_request: AnyKeyRequest) -> FallbackReason | None:
-        """Answer the queries without waiting, or say why `answer` has to follow."""
+        """Answer the request's queries without waiting, or return why `answer` is needed."""
         if key_request.queries is not None and roots_in(key_request.state):
             with suppress(DynamoError):  # `answer` raises the error again
                 key_request.seen = self._at_once(
@@ -151,7 +152,7 @@ class MemberReads(Part):
                 )
 
     def _is_stuck(self, key_request: AnyKeyRequest) -> bool:
-        """Whether this node's copy is behind, and may have no space to catch up."""
+        """Whether the local copy is outdated, and the disk may lack the space to update it."""
         store = self._chunks.store
         is_behind = roots_in(key_request.state) != store.of(key_request.encoded).newest_roots()
         return is_behind and store.engine.size.room_bytes < HELD_BYTES_MAX

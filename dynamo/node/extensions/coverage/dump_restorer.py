@@ -2,10 +2,12 @@
 
 Only primaries count towards W, and no hints are kept: a restore would fill their space, and
 anti-entropy brings the keys to a replica that is down. Each page waits for all primaries that can
-be reached, so that the slowest does not fall behind. One that lags is left out if W allows.
+be reached, so that the slowest does not fall behind. A lagging primary is left out if W can be met
+without it.
 
-A data type is restored by an update instead if its key has an order, so that no write comes between
-the decision and its result. The same goes for large collections whose members must be compared.
+A data type is restored by an update instead if its key is in an ordered (linearizable) database, so
+that no other write comes between reading the key and restoring it. The same goes for large
+collections whose members must be compared.
 """
 
 import asyncio
@@ -78,11 +80,11 @@ class DumpRestorer:
     async def page(
         self, states: Mapping[bytes, DumpedState], *, is_own: bool, undelete: bool, replace: bool
     ) -> list[Outcome]:
-        """Restore the first of these encoded keys: as many as time allows, and at least one.
+        """Restore these encoded keys in order: as many as time allows, and at least one.
 
         The flags are those of `restored` in `core/dumps/restoring.py`.
 
-        It can be repeated after any error.
+        The call is safe to retry after any error.
 
         Raises:
             UnknownBucketType: the type of a key is not active.
@@ -133,7 +135,7 @@ class DumpRestorer:
     def _needs_update(
         self, group: _RestoreGroup, dumped: DumpedState, held: GatheredKey, outcome: Outcome
     ) -> bool:
-        """Whether the key's coordinator must decide again what a plain read has suggested."""
+        """Whether a key must be restored by an update at its coordinator, not by a plain write."""
         may_race = group.is_ordered and (outcome == "restored" or len({*held.clocks.values()}) > 1)
         may_compare = bool(held.state) and outcome != "kept"
         return (

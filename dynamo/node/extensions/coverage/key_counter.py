@@ -66,7 +66,7 @@ class KeyCounter(Part):
         timeout_s: float,
         unsure: set[int] | None = None,
     ) -> int:
-        """The number of live keys. `timeout_s` is for each page; all else as for listings."""
+        """Count the live keys. `timeout_s` is per page; other arguments are as in `KeyLister`."""
         failed = set[NodeId]()
 
         async def count_some(prefix: bytes, partitions: Iterator[int]) -> int:

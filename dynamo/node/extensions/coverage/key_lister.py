@@ -117,9 +117,10 @@ class KeyLister(Part):
         """The names of all live keys of a bucket, some at a time, each once, in no order.
 
         `partitions` and `prefix` restrict the listing. Keys with a prefix are found by a range
-        query, and come in order. Where that is not possible (below level 3, with too few primaries,
-        among very long keys), the rest are filtered from a full scan. With `step_timeout_s`, a full
-        scan gets that much time anew after each page and each read. For `unsure` see `Coverage`.
+        query, and come in order. Where that is not possible (below feature level 3, with too few
+        primaries, among very long keys), the rest are filtered from a full scan. With
+        `step_timeout_s`, the deadline of a full scan is reset to that timeout after each page and
+        each read. For `unsure` see `Coverage`.
 
         Raises:
             BadRequest: the bucket name is invalid.

@@ -62,10 +62,11 @@ class Coverage:
     Attributes:
         prefix: what the encoded keys begin with.
         quorum: how many replicas scan a partition.
-        conflicts: what counts as live.
+        conflicts: the bucket's conflict resolution, which decides whether a key counts as live.
         buckets_only: one live key of each bucket is enough.
         deadline_s: by the loop's clock.
-        step_timeout_s: if not 0, each page or read has this much time, however long all take.
+        step_timeout_s: if not 0, the timeout for each page or read, in place of an overall
+            deadline.
         unsure: if given, collects the partitions that were scanned without any primary.
         failed: nodes that failed to answer; asked again only if nobody else is left.
         reasons: the error messages of failed nodes.

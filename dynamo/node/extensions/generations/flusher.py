@@ -151,8 +151,10 @@ class Flusher(Part):
     async def answer(self, request: RegionGeneration, asked: IncomingCall) -> GenerationHeld:
         """Store the generation of a bucket that another region sends, and reply with the newest.
 
-        That needs a flush quorum only for a flush, or before this region first serves the bucket.
-        Otherwise the flush has had its quorum here, or it has failed and promises nothing.
+        The generation is stored on a quorum only if the request is part of a bucket flush, or if
+        this region does not serve the bucket yet. Otherwise storing it on this node is enough: the
+        flush behind it has either reached its quorum here already, or has failed and guarantees
+        nothing.
         """
         self._check_asker(request, asked)
         generation = _numbered(self._generations.of(request.key), request.number)

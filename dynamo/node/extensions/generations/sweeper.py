@@ -1,8 +1,9 @@
-"""Drops the keys of past generations from this node's disk (`core/generations.py`).
+"""Drops the keys of flushed bucket generations from this node's disk (`core/generations.py`).
 
-They are two ranges in each partition, so the work does not depend on what else is stored. No value
-is read, no tombstone is written, and no other node is asked. The chunks of large collections are
-freed after their heads (`chunks/upkeep.py`), and a bucket counts as swept once they are gone too.
+These keys form two ranges in each partition, so the work does not depend on what else is stored. No
+value is read, no tombstone is written, and no other node is asked. The chunks of large collections
+are freed after their root records (`chunks/upkeep.py`), and a bucket counts as swept once they are
+gone too.
 """
 
 import asyncio
@@ -106,7 +107,7 @@ class GenerationSweeper(Part):
                 _, kept, rest = await self._drop(rest)
                 is_whole &= not kept
         return is_whole and not any(
-            start <= (storage_key_in(*row) or b"") < stop  # a row key may lack a part of the tag
+            start <= (storage_key_in(*row) or b"") < stop  # a row key may hold a truncated key
             for start, stop in compress(ranges, self._engine.may_hold(Table.CHUNKS, ranges))
             for row in self._engine.scan(Table.CHUNKS, start, stop, 1)
         )

@@ -16,14 +16,15 @@ client is told that the outcome is unknown, so only one client gets the answer 6
 
 The rules
 =========
-1. A replica promises a term for each partition, and one floor: the instant up to which it refuses
-   plain SETs. Both are durable before it answers. A coordinator stores its own promise first, so a
-   replica that loses its disk can fetch the promise from there.
+1. A replica promises a term for each partition, and one *floor* for all partitions: it refuses
+   plain SETs stamped at or before that time. Both are durable before it answers. A coordinator
+   stores its own promise first, so a replica that loses its disk can fetch the promise from there.
 2. An ordered update reads a majority that has promised its term and its floor. Replicas refuse the
    reads and writes of lower terms. So the update finds every write that earlier terms will ever
    acknowledge.
 3. An ordered update also builds on the earlier updates of its own term, which are in its
-   coordinator's copy. A coordinator that has lost one of them, even a failed one, ends its term.
+   coordinator's copy. A coordinator that has lost one of these updates, even a failed update, ends
+   its term.
 4. A plain SET reads a majority through any primary, and gets a stamp above all stamps that it
    finds. Replicas refuse the SET if its stamp is not above their floor.
 5. A replica that drops a stamp raises its floor to it (`storage/promises.py`), and every new stamp
@@ -36,8 +37,8 @@ The rules
    too. So it replaces a value without a stamp only if a majority had that value when they admitted
    the ballot.
 8. Repair, hints and anti-entropy ignore promises, since their answers count towards no quorum.
-9. A replica that has lost its record of a key counts for no read of it, until it has compared the
-   key with all other primaries (`storage/unverified.py`).
+9. A replica that has lost its record of a key does not count towards read quorums for that key,
+   until it has compared the key with all other primaries (`storage/unverified.py`).
 
 No rule relies on a clock. The floor follows the time only so that a SET which is stranded on one
 replica cannot take effect long after a later delete.

@@ -1,7 +1,8 @@
-"""Lets the other ordered updates of a key wait while a RENAME copies it (`api/renames.py`).
+"""Locks a key against other ordered updates while a RENAME copies it (`api/renames.py`).
 
-Without this, a busy key would always have changed before it could be deleted. A hold ends with its
-term or after `HOLD_S_MAX`, and the RENAME then finds any change by the key's version.
+Without this lock (a *hold*), a busy key would always have changed before the RENAME could delete
+it. A hold expires with the coordinator's Paxos term or after `HOLD_S_MAX`. The RENAME then detects
+any change by checking the key's version.
 """
 
 import asyncio
@@ -19,22 +20,22 @@ class _Hold(NamedTuple):
 
 
 class Holds:
-    """The held keys of one term. Keys are encoded, and `holder` is that of `Hold`."""
+    """The encoded keys that RENAMEs have locked in one Paxos term. `holder` identifies a RENAME."""
 
     def __init__(self) -> None:
         self.by_key: dict[bytes, _Hold] = {}
 
     def take(self, key: bytes, holder: int, stamp: bytes) -> None:
-        """Hold a key that no other holder has, from the update with this stamp on."""
+        """Lock a key that no other RENAME has locked. `stamp` is the locking update's stamp."""
         self.release(key, holder)
         timer = asyncio.get_running_loop().call_later(HOLD_S_MAX, self.release, key, holder)
         self.by_key[key] = _Hold(holder, stamp, timer)
 
     def release(self, key: bytes, holder: int) -> None:
-        """End this holder's hold, if it has one."""
+        """Unlock the key, if `holder` has locked it."""
         if key in self.by_key and self.by_key[key].holder == holder:
             self.by_key.pop(key).timer.cancel()
 
     def is_overwritten(self, key: bytes, base: bytes) -> bool:
-        """Whether `base` is the stamp of a plain SET that has replaced a value still held."""
+        """Whether a plain SET has overwritten a locked key. `base` is the highest stamp read."""
         return key in self.by_key and base > self.by_key[key].stamp and not term_of(base)

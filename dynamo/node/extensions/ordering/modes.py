@@ -19,13 +19,13 @@ _DATABASES: Final = frozenset(DATABASES)
 
 
 class UpdateMode(enum.Enum):
-    """Each mode says whether its updates get a stamp, and whether they need a term.
+    """How an update is applied: whether it gets an ordering stamp, and needs a Paxos term.
 
     Attributes:
         MERGE: the update is joined with concurrent updates.
         CLAIM: like MERGE, for a conditional write with one winner, such as SET NX. The term keeps
-            it from winning beside an ordered update while the nodes learn of a new level or of new
-            properties.
+            it from succeeding concurrently with an ordered update while a new feature level or new
+            bucket properties spread through the cluster.
         OVERWRITE: a plain SET in an ordered database.
         ORDERED: any other update in an ordered database.
     """
@@ -41,7 +41,10 @@ class UpdateMode(enum.Enum):
 
 
 class UpdateModes:
-    """Tracks which Redis databases are ordered, by level, properties and sharing with regions.
+    """Tracks which Redis databases are ordered (their updates are linearizable).
+
+    That depends on the feature level, the database's properties, and whether it is shared with
+    other regions.
 
     Attributes:
         ordered: the databases whose updates are ordered, by type and name.
@@ -88,9 +91,9 @@ class UpdateModes:
             and view.regions.region_config.share_of(encode_bucket(database)) is None
         }
         if before.keys() - self.ordered.keys():
-            # A database is no longer ordered, so write under a new actor. With the old one, a
-            # merged increment could build on those of an ordered update that later loses to a
-            # higher stamp.
+            # A database is no longer ordered, so write under a new actor. With the old actor, a
+            # merged increment could build on the increments of an ordered update that later loses
+            # to a higher stamp.
             self._renew_actor()
 
 

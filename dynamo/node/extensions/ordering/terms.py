@@ -27,15 +27,16 @@ from dynamo.rpc.messages.ordering import EndTerm, Promised
 from dynamo.storage.objects import ObjectStore
 
 FLOOR_LAG_US: Final = 10_000_000
-"""The step by which the floor rises: the instant up to which replicas refuse plain SETs.
+"""The step by which the *floor* rises. Replicas refuse plain SETs stamped at or before the floor.
 
-An update that may delete first raises it to one or two steps behind the cluster time.
+An update that may delete its key first raises the floor to one or two steps behind the cluster
+time.
 """
 
 HANDOVER_S_MAX: Final = 0.5
 
 FAILED_KEYS_MAX: Final = 256
-"""A term ends rather than remember the failed writes of more keys."""
+"""The most keys with a failed last write that a Paxos term tracks. With more, the term ends."""
 
 
 class CannotCoordinate(NotReady):
@@ -43,13 +44,13 @@ class CannotCoordinate(NotReady):
 
 
 class Term:
-    """A term in which this node coordinates a partition.
+    """A Paxos term in which this node coordinates the ordered updates of a partition.
 
     Attributes:
         name: the term's encoding in stamps.
         last_stamps: by key, the last stamp written in this term. Kept while the key has updates in
             flight, or is among `failed_keys`.
-        failed_keys: those whose last write was not acknowledged, so that a read may miss it.
+        failed_keys: the keys whose last write was not acknowledged, so that a read may miss it.
         holds: the keys that are being renamed.
         is_over: no further update may be stamped in it.
     """
@@ -118,7 +119,7 @@ class Terms(Part):
         self._locks: dict[int, asyncio.Lock] = {}
         self._terms_begun = 0
         self._has_disk_failed = False
-        view.on_placement.insert(0, self._on_placement)  # before any waiting request goes on
+        view.on_placement.insert(0, self._on_placement)  # first, before waiting requests resume
 
     def handlers(self) -> Handlers:
         return {EndTerm: self._end}
@@ -158,9 +159,10 @@ class Terms(Part):
         return not term.is_over and self._promises.terms[term.partition] == term.name
 
     def ballot_in(self, term: Term, *, may_delete: bool = True) -> bytes:
-        """The ballot of an ordered update; b"" if `prepare` has to come first.
+        """The ballot for an ordered update; b"" if `prepare` must be called first.
 
-        Only a delete needs a floor that follows the time, which costs flushes.
+        Only an update that may delete advances the floor (`FLOOR_LAG_US`) with the clock, because
+        each advance costs the replicas a disk flush.
         """
         floor_us = self._floor_us() if may_delete else self._promises.floor_us
         if not self._promises.has_promised(term.partition, term.name, floor_us):
@@ -221,7 +223,11 @@ class Terms(Part):
         self._has_disk_failed = False
 
     async def _end_others(self, key: bytes, partition: int) -> tuple[bytes, int]:
-        """Ask the nodes that keep up to end their terms. Returns the highest term and floor."""
+        """Ask the primaries and the last coordinator to end their Paxos terms for a partition.
+
+        Lagging nodes are skipped. Returns the highest term and the highest floor that were
+        promised.
+        """
         view = self._view
         nodes = {view.me, *view.primaries(key), self.acceptor.coordinators.get(partition, view.me)}
         nodes -= view.lagging - {view.me}

@@ -1,11 +1,12 @@
 """Copies the chunks of large collections between regions (`node/extensions/chunks/copier.py`).
 
-The chunks of a write go with its head. If the region lacks others, its contact passes the pages of
-a copy on to one primary, from which the other primaries get them when the head arrives. So each
-chunk crosses the link once.
+A write's new chunks travel with the collection's root record. If the receiving region lacks other
+chunks, its contact node passes them on to one primary, from which the other primaries fetch them
+when the root record arrives. So each chunk crosses the link once.
 
-On a thin link a copy may take longer than a head may wait. So its sender records the key like a
-removed value before each page, and the argument of `sending/pieces.py` holds for the head.
+On a slow link a copy may take longer than tombstone collection allows a state to wait in memory. So
+before each page the sender records the key as if a value had been removed, which delays its
+collection. The argument in `sending/pieces.py` then holds for the root record too.
 """
 
 from functools import partial

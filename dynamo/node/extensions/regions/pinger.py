@@ -80,7 +80,7 @@ class RegionPinger:
         ctx, sent_s, level = self._ctx, self._ctx.clock_s(), self._view.level
         pong = await self._link.ping(region) if region in self._local.config.linked else None
         if pong is not None:
-            self._view.regions.levels[region] = level  # only regions of equal levels connect
+            self._view.regions.levels[region] = level  # connected regions have equal feature levels
             await self._apply_pong(region, pong, ctx.ms_since(sent_s))
         await self._update_fence(region, has_answered=pong is not None)
         await asyncio.sleep(PING_S if pong else PING_S / 2)

@@ -1,4 +1,4 @@
-"""What the parts that carry keys between regions work with, as one value."""
+"""Bundles the services that replication between regions depends on."""
 
 from dataclasses import dataclass
 
@@ -12,7 +12,7 @@ from dynamo.node.stores.stores import Stores
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """This end of the link between regions: the data here, and the ways to move it.
+    """The local end of the link between regions: its data, and the services that transfer data.
 
     Attributes:
         view: the cluster of this region.

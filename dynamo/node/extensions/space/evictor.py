@@ -1,19 +1,22 @@
-"""Replaces the values of a key by a tombstone, with the replicas that can be reached.
+"""Evicts a key: replaces its values by a tombstone on the reachable replicas.
 
 A value is never dropped without a change of the clock, so equal clocks still mean equal states. The
 tombstone is an ordinary delete with a dot of its own, which every release can merge, repair and
 collect.
 
-1. The other primaries that answer report their clocks, and what this node lacks is fetched. The key
-   is judged by the merge, so the key stays if any of them has extended its TTL. A slow primary is
-   left out only if a majority has answered that has lost no write.
+1. The other primaries that answer report their clocks, and what this node lacks is fetched.
+   Eviction is decided on the merged state, so the key stays if any primary has extended its TTL. A
+   slow primary is skipped only if a majority has answered, not counting replicas that may have lost
+   writes.
 2. The tombstone covers exactly that merge, and hides what its values hid (`core/deaths.py`). A
-   write that it has not seen survives it, except to a data type in a bucket with eviction.
-3. It goes into the own copy and hints, which shrink, so a full disk takes it. Then the other
-   primaries are sent it, without a quorum and without hints: repair brings it to the rest.
+   concurrent write survives the tombstone, unless the key is a data type in a bucket with eviction.
+3. The tombstone is merged into the local copy and hints. These shrink, so even a full disk accepts
+   it. Then the other primaries are sent it, without a quorum and without hints: repair brings it to
+   the rest.
 
-An absent replica may have extended the TTL of these values. It loses them anyway, as by a delete.
-What is fetched is never stored or sent, so no old value gets past the proof for tombstones.
+An absent replica may have extended the TTL of these values. It loses them anyway, as with a delete.
+Fetched values are never stored or sent on, so they cannot reappear after their tombstone has been
+collected.
 """
 
 import asyncio

@@ -1,16 +1,17 @@
-"""Begins an update only if a quorum has space for it, and lets removals use the reserves.
+"""Begins an update only if a quorum has space for it, and lets removals use reserved space.
 
-Replicas do not fill up together. Say that A stores a push which B and C refuse. The next pop builds
-on that push, so it makes the list larger at B and C. If they refused it too, its job would be lost.
+Replicas do not fill up together. Say that A stores a list push which B and C refuse. The next pop
+builds on that push, so it makes the list larger at B and C. If they refused the pop too, the popped
+element would be lost.
 
 1. Once too many primaries have refused a write, or its own disk is nearly full, a coordinator asks
-   them for their space before each update. It refuses what a quorum cannot store, without effect.
-   So A gets ahead only by the writes that were under way.
-2. If a removal misses its quorum for lack of space, the coordinator opens the replicas' reserves
-   for its key, and sends it again. So B and C catch up with A.
+   the primaries for their free space before each update. An update that no quorum can store is
+   refused before it has any effect. So A gets ahead only by the writes that were under way.
+2. If a removal misses its quorum for lack of space, the coordinator lets the replicas use their
+   reserved disk space for that key, and resends the removal. So B and C catch up with A.
 
-Sizes are estimates, and reserve nothing. A wrong one costs an error, and never a stored write.
-Below level 5, a coordinator knows only its own space.
+Sizes are estimates, and reserve nothing. A wrong estimate causes an error, but never loses a stored
+write. Below feature level 5, a coordinator knows only its own space.
 """
 
 from collections.abc import Collection, Mapping
@@ -36,7 +37,7 @@ ASK_S_MAX: Final = 0.5
 
 
 class QuorumSpace(Part):
-    """Both sides of the questions about free space. Keys are encoded.
+    """Asks a key's replicas for their free space, and answers such requests. Keys are encoded.
 
     Attributes:
         full: the nodes that have refused a write for lack of space, and may still lack it.
@@ -60,16 +61,16 @@ class QuorumSpace(Part):
     # -- the coordinator -------------------------------------------------------------------------
 
     def may_lack(self, key: bytes, quorum: WriteQuorum) -> bool:
-        """Whether an update has to `ask` first."""
+        """Whether a quorum may lack space for a key, so that an update must call `ask` first."""
         if self._space.is_low and not self._objects.has_free_space:
             return True
         return bool(self.full) and self._refusal(key, quorum, self.full) is not None
 
     async def ask(self, key: bytes) -> dict[NodeId, KeySpace]:
-        """The space of this node, and of the primaries that answer."""
+        """The free space for a key on this node, and on each primary that answers."""
         replies = await self._ask_others(request := ReadSpace(key))
         spaces = {node: one for node, one in replies.items() if isinstance(one, KeySpace)}
-        with suppress(StorageError):  # the update can do without the own copy
+        with suppress(StorageError):  # the update can succeed without the local copy
             spaces[self._view.me] = self._measure(request)
         self.full -= {node for node, one in spaces.items() if not one.is_short}
         return spaces
@@ -95,7 +96,7 @@ class QuorumSpace(Part):
             raise out_of_space(refusal, no_space_on(full, evicts=self.evicts(key)))
 
     async def open_reserves(self, key: bytes) -> None:
-        """Let the primaries use their reserves for the removal that follows."""
+        """Let the key's primaries use their reserved disk space for the removal that follows."""
         self._open(request := OpenReserve(key))
         await self._ask_others(request)
 
@@ -108,7 +109,7 @@ class QuorumSpace(Part):
     def _refusal(
         self, key: bytes, quorum: WriteQuorum, full: Collection[NodeId]
     ) -> QuorumError | None:
-        """The error of a write that cannot do without the `full` nodes."""
+        """The error for a write whose quorum cannot be met without the `full` nodes, else None."""
         route = self._view.route(key, quorum.n, sloppy=quorum.sloppy)
         if quorum.sloppy and route.preference.stand_ins and not quorum.pw:
             return None

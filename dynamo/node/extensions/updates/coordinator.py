@@ -1,4 +1,4 @@
-"""Adds to get and put the requests that know data types: update, touch and delete."""
+"""Extends the get/put coordinator with requests that handle data types: update, touch, delete."""
 
 import asyncio
 from operator import attrgetter
@@ -123,8 +123,9 @@ class DataTypeCoordinator(Coordinator):
         """Apply operations to a data type; `update.py` has the steps.
 
         Raises:
-            LevelTooLow: the cluster has nodes that know no data types.
-            OutcomeUnknown: also if an operation with one winner was contested.
+            LevelTooLow: the cluster has nodes whose release does not support data types.
+            OutcomeUnknown: as for `put`, or a conditional write (such as SET NX) met a concurrent
+                write.
             RequestError: as for `get` and `put`, or no replica has seen the update's context.
         """
         if (level := self._view.level) < Feature.DATA_TYPES.level:
@@ -170,7 +171,7 @@ class DataTypeCoordinator(Coordinator):
     ) -> tuple[bool, bool]:
         """Set the expiry of a key's values; None for never. Returns the fields of `DeleteResult`.
 
-        The key is read, and a primary writes the touch (`core/touches.py`).
+        The key is read, and then a primary writes the new expiry (`core/touches.py`).
 
         Raises:
             NotReady: no primary that can be reached holds the key's newest value. The request had
@@ -221,15 +222,15 @@ class DataTypeCoordinator(Coordinator):
         session: SessionState | None = None,
         is_typed: bool = False,
     ) -> DeleteResult:
-        """Store a tombstone that replaces what `context` covers, or without it what a read finds.
+        """Store a tombstone for the versions in `context`, or else for those that a read finds.
 
-        Nothing is stored if the read finds no value, unless the value has expired: by another
-        clock, or after a touch that is on its way, it may be alive. Nothing is read if too few
-        replicas can be reached for the tombstone.
+        Nothing is stored if the read finds no value, unless the value has expired: it may still be
+        alive by another node's clock, or through a TTL extension in flight. Nothing is read if too
+        few replicas can be reached for the tombstone.
 
-        A data type is deleted by an update where that records more than a tombstone can: the counts
-        that the delete has seen, that it wins over concurrent updates, or its stamp. `is_typed`
-        says that the bucket is for data types, as a Redis database always is.
+        A data type is deleted by an update if the delete must record more than a tombstone can: the
+        counter values that it has seen, its priority over concurrent updates, or its ordering
+        stamp. `is_typed` says that the bucket is for data types, as a Redis database always is.
 
         Raises:
             RequestError: as for `get` and `put`.

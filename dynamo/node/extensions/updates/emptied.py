@@ -1,7 +1,8 @@
 """Frees the chunks of members that a concurrent version of their large collection has removed.
 
 After a DEL and a concurrent SADD, clients see one member, but a sibling still has all the others.
-They are freed when the join is stored, and no client may ever write the key again.
+Their chunks are freed only when the merge of the siblings is stored. A background job stores it,
+because clients might never write the key again.
 """
 
 import asyncio
@@ -27,7 +28,7 @@ WAITING_MAX: Final = 1000
 
 
 class EmptiedKeys(Part):
-    """Joins the siblings of large keys that scrubbing finds, and stores the join."""
+    """Merges the siblings of large collections that the scrubber reports, and stores the result."""
 
     def __init__(
         self, ctx: NodeContext, view: ClusterView, coordinator: DataTypeCoordinator

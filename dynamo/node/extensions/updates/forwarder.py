@@ -1,8 +1,10 @@
 """Forwards updates to the primary that should coordinate them.
 
-An update that needs a term goes to the first primary that any path reaches, so that no two nodes
-outbid each other. With the primaries A, B, C and the link from B to A cut, B sends through C. It
-begins a term itself only if nobody can pass the update on. Each step leads to an earlier primary.
+An update that needs a Paxos term goes to the first primary that is reachable directly or through
+another primary. Otherwise two coordinators would keep preempting each other with higher terms. With
+the primaries A, B, C and the link from B to A cut, B sends through C. B begins a term itself only
+if no node can relay the update. A relay only forwards to primaries that rank before the sender, so
+an update cannot circle.
 """
 
 from contextlib import suppress
@@ -36,7 +38,7 @@ def to_message(
 
 
 class UpdateForwarder:
-    """Adds to `WriteForwarder` the ways round a cut link and a failed disk."""
+    """Wraps `WriteForwarder`, and routes updates around a cut link or a failed local disk."""
 
     def __init__(
         self,
@@ -53,7 +55,7 @@ class UpdateForwarder:
         self._forwarder = forwarder
 
     async def forward(self, request: AnyUpdateRequest) -> bool:
-        """Forward an update if another node should coordinate it. Returns whether one has."""
+        """Forward an update if another node should coordinate it. Returns True if that happened."""
         if (route := self._forwarder.route_to_forward(request)) is None:
             return False
         bytes_max, quorum = self._ctx.config.siblings_bytes_max, request.write

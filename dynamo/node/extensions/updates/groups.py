@@ -1,8 +1,8 @@
 """Runs several ordered commands on one key as one update, with one read and one write.
 
 A *group* is an update whose operations are those of its *members*, as in a MULTI. Its members are
-the commands of a pipeline, or the updates that begin in one turn of the loop or have waited for the
-same read. A group may be forwarded, and be a member of another at its coordinator.
+the commands of a pipeline, or the updates that begin in one event loop iteration or have waited for
+the same read. A group may be forwarded, and become a member of another group at its coordinator.
 
 Example: while a coordinator reads a counter for one INCR, three more arrive. They wait until that
 read has ended. Then they read once, add 3, write once, and are answered with 2, 3 and 4.
@@ -10,13 +10,14 @@ read has ended. Then they read once, add 3, write once, and are answered with 2,
 1. Each member has begun before the group's read, and ends after its write. So all can take effect
    at the group's place in the order of the key, one after the other.
 2. A group has the earliest deadline of its members, and the limits of one update.
-3. It is refused without effect wherever a member might fare otherwise alone: at any limit
-   (`core/datatypes/updates.py`, `script_runner.py`), if space is short (`writer.py`), or if a
-   client has left (`request.py`). Operations that can abort their update join no group.
-4. After any error without effect, each member runs alone. So every refusal that a client gets is
-   its own. After any other outcome no member runs again, so none takes effect twice.
+3. A group is refused without effect whenever a member might get a different result on its own: at
+   any limit (`core/datatypes/updates.py`, `script_runner.py`), if space is short (`writer.py`), or
+   if a client has cancelled (`request.py`). Operations that can abort their update join no group.
+4. After any error without effect, each member runs alone. So a client is never refused because of
+   another client's command. After any other outcome no member runs again, so none takes effect
+   twice.
 
-No rule depends on the wait, which only makes groups larger.
+Correctness does not depend on waiting for the earlier read. Waiting only makes groups larger.
 """
 
 import asyncio
@@ -37,22 +38,23 @@ from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.observers import Observers
 
 OPERATIONS_MAX: Final = 64
-"""The most operations in a group, and so the most commands that share an unknown outcome."""
+"""The most operations in one group of updates. If its outcome is unknown, all are affected."""
 
 WAIT_S_MAX: Final = 0.02
-"""The longest wait for the read of another update."""
+"""How long an update waits at most for an earlier update's read of its key, to join a group."""
 
 DEADLINES_APART_S_MAX: Final = 0.05
-"""The most time that a member gives up for the deadline of its group."""
+"""The most by which deadlines in one group of updates may differ. The group uses the earliest."""
 
 _ORDERED: Final = UpdateMode.ORDERED
 
 
 class UpdateGroups:
-    """Makes groups, and gives their members their outcomes. Keys are encoded.
+    """Combines updates of one key into groups, and hands each its result. Keys are encoded.
 
     Attributes:
-        reading: by key, the last ordered update that a batch has admitted, until `release`.
+        reading: by key, the latest ordered update whose read a batch has started. `release` removes
+            the entry.
     """
 
     def __init__(
@@ -66,7 +68,10 @@ class UpdateGroups:
         self._waiting: dict[bytes, tuple[list[AnyUpdateRequest], asyncio.TimerHandle]] = {}
 
     def gather(self, requests: list[AnyUpdateRequest]) -> list[AnyUpdateRequest]:
-        """What to begin now for the updates of a batch. The others wait, or are in a group."""
+        """Group a batch's updates by key. Returns the groups and single updates to start now.
+
+        The updates that are left out are members of a returned group, or wait for a running read.
+        """
         begun: list[AnyUpdateRequest] = []
         by_key: dict[bytes, list[AnyUpdateRequest]] = {}
         for request in requests:
@@ -90,10 +95,10 @@ class UpdateGroups:
     def pipeline(
         self, first: AnyUpdateRequest, later: Iterable[AnyUpdateRequest]
     ) -> AnyUpdateRequest:
-        """The group of `first` and as many `later` updates of its key as fit, or else `first`.
+        """Group `first` with as many `later` updates of its key as fit; `first` itself if none do.
 
-        None of them is begun. If the group ends and its members have not, it had no effect, and the
-        caller runs them one by one.
+        None of the updates is started. If the group ends without ending its members, it had no
+        effect, and the caller runs them one by one.
         """
 
         def joining() -> Iterator[AnyUpdateRequest]:
@@ -110,7 +115,7 @@ class UpdateGroups:
         return group
 
     def release(self, key: bytes) -> None:
-        """End the wait for the read of a key."""
+        """Resume the updates that are waiting for the running read of a key."""
         self.reading.pop(key, None)
         if key in self._waiting:
             requests, timer = self._waiting.pop(key)
@@ -118,7 +123,7 @@ class UpdateGroups:
             self._batcher.resume(requests)
 
     def end(self, group: AnyUpdateRequest) -> None:
-        """End the members of a group that has ended, or let them run alone."""
+        """Give each member of a finished group its result, or rerun each alone after a refusal."""
         members, account, group.account = group.members, group.account, None
         if group.on_done is None:  # nobody waits for this pipeline
             return
@@ -134,7 +139,7 @@ class UpdateGroups:
             member.results, start = group.results[start:stop], stop
             member.acks, member.clock, member.account = group.acks, group.clock, account
             if group.error is not None:
-                member.error = copy(group.error)  # callers change their errors
+                member.error = copy(group.error)  # callers modify the error that they get
             if group.is_pipeline:
                 member.on_done, member.began_s, member.owner = _ignore, group.began_s, group.owner
         if group.is_pipeline:
@@ -162,7 +167,7 @@ class UpdateGroups:
         request.has_waited = True
 
     def _split(self, requests: Iterable[AnyUpdateRequest]) -> Iterator[list[AnyUpdateRequest]]:
-        """Cut updates into runs that each fit one group, in their order."""
+        """Split updates, in order, into consecutive lists that each fit into one group."""
         members: list[AnyUpdateRequest] = []
         count = size_bytes = 0
         earliest_s = latest_s = 0.0
@@ -170,7 +175,7 @@ class UpdateGroups:
         for request in requests:
             try:
                 its_bytes = request.steps.size_bytes(request)
-            except OverflowError:  # it will be refused
+            except OverflowError:  # cannot be encoded, and will be refused later
                 its_bytes = self._batcher.bytes_max
             its_count, its_needs = len(request.change.operations), _needs_of(request)
             count, size_bytes = count + its_count, size_bytes + its_bytes
@@ -203,7 +208,7 @@ class UpdateGroups:
             min(map(attrgetter("deadline_s"), members)),
             read=read,
             write=write,
-            # It must leave time for the way back to any member's sender.
+            # If any member was forwarded, the group must leave time for the reply to travel back.
             forwarded=next(filter(None, map(attrgetter("forwarded"), members)), None),
             is_counted=False,
             on_done=_ignore,
@@ -217,7 +222,7 @@ class UpdateGroups:
 
 
 def _needs_of(request: AnyUpdateRequest) -> tuple[object, ...]:
-    """What the members of a group have in common. Ordered updates all need most primaries."""
+    """The key and quorums that a group's members must share. PR and PW are at least a majority."""
     read, write = request.read, request.write
     least = majority(write.n)
     primaries = max(read.pr, least), max(write.pw, least)
@@ -225,4 +230,4 @@ def _needs_of(request: AnyUpdateRequest) -> tuple[object, ...]:
 
 
 def _ignore(_request: object) -> None:
-    """The result of a group is that of its members."""
+    """A group's completion callback. It does nothing, since results go to the group's members."""

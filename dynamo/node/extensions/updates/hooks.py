@@ -1,4 +1,4 @@
-"""What eviction, chunks and ordering mean for a write in flight, be it a put or an update."""
+"""Connects eviction, chunk copies and ordering to the replication of puts and updates."""
 
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.ids import NodeId
@@ -11,7 +11,7 @@ from dynamo.node.requests.writes.write import WriteHooks
 
 
 class ExtensionHooks(WriteHooks):
-    """Judges the refusals of replicas. The condition of a write is its stamp."""
+    """Handles replicas' refusals of a write. Here a write's `condition` is its ordering stamp."""
 
     def __init__(self, space: QuorumSpace, terms: Terms, chunks: ChunkCopier) -> None:
         self._space = space

@@ -23,7 +23,7 @@ PAUSE_S_MIN: Final = 0.002
 PAUSE_S_MAX: Final = 0.2
 
 PREPARE_S_MAX: Final = 1.0
-"""An update without a ballot is routed again after this time, since this node may lag by then."""
+"""The longest wait for a ballot. The update is then routed again, as this node may be lagging."""
 
 
 class Unreplicated(Outranked):
@@ -117,7 +117,7 @@ def _must_wait(request: AnyUpdateRequest, term: Term) -> bool:
 
 
 def with_hold(request: AnyUpdateRequest, hold: Hold, position: OrderPosition) -> Update:
-    """Take the hold that an update of a RENAME asks for. Returns what is left to apply."""
+    """Lock the key if a RENAME's update asks for that. Returns the operations to apply."""
     update, term = request.change, request.attempt.term
     assert term is not None, "`take_ballot` has found the hold"
     if hold.expected is None:
@@ -150,7 +150,10 @@ def _is_replicated(request: AnyUpdateRequest, dots: Context) -> bool:
 
 
 def end(request: AnyUpdateRequest, term: Term) -> None:
-    """Tell its term how an update has ended. Only one that has read a value keeps its hold."""
+    """Record an update's outcome in its Paxos term.
+
+    A RENAME keeps its lock on the key only if its update has succeeded and read a value.
+    """
     attempt, key = request.attempt, request.encoded
     answered = attempt.updated if request.error is None and request.on_done else None
     if (term.failed_keys or not answered) and term.last_stamps.get(key) == attempt.write_condition:

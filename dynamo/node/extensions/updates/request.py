@@ -1,4 +1,4 @@
-"""The key request of an update, with what only updates need."""
+"""The state of one update request: the fields that updates need beyond those of other writes."""
 
 from collections.abc import Callable, Sequence
 from operator import attrgetter
@@ -20,21 +20,21 @@ _T = TypeVar("_T")
 
 
 class UpdateAttempt(WriteAttempt):
-    """One attempt at an update. An update that loses to a higher term starts a new one.
+    """One attempt at an update. An update that loses to a higher Paxos term starts a new attempt.
 
     Attributes:
-        settled_ms: see `Moment`.
+        settled_ms: data that expired by this time can no longer have its TTL extended (`Moment`).
         term: the term in which it reads and writes. Its `read_condition` is its ballot, and its
             `write_condition` its stamp.
-        hold: its first operation, if it belongs to a RENAME.
+        hold: the operation that locks or unlocks the key, if the update is part of a RENAME.
         round_trip_s: how long a majority takes to answer (`Updater._time_read`).
-        is_read_timed: `round_trip_s` allows for its own read.
-        replicated_version: a stamp under which a majority has stored the state with this clock.
+        is_read_timed: the duration of this attempt's read is already included in `round_trip_s`.
+        replicated_version: the stamp and clock of a state that a majority has stored.
         pauses_left: how often its work on a large collection may still yield to the event loop.
-        check_space: called with the key's state before and after it, and the size of its new
-            chunks. Raises `OutOfSpace`.
-        updated: what it made of the key; `minted_by` is None if it changed nothing.
-        is_final: it has changed nothing, and a majority holds what it has found.
+        check_space: called with the key's state before and after the update, and the size of the
+            new chunks. Raises `OutOfSpace`.
+        updated: the outcome of applying the update; `minted_by` is None if nothing changed.
+        is_final: the update changed nothing, and a majority holds the state that it read.
     """
 
     # Set on the way to ROUTED.
@@ -44,7 +44,7 @@ class UpdateAttempt(WriteAttempt):
     round_trip_s: float = 0.0
     replicated_version: tuple[bytes, Clock] | None = None
 
-    # Set when the update is applied, on the way to SENT or `Writing`.
+    # Set when the update is applied, before the phase becomes SENT or `Writing`.
     is_read_timed: bool = False
     pauses_left: int = 4
     check_space: Callable[[Siblings, Siblings, int], None] | None = None
@@ -59,8 +59,8 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     Attributes:
         mode: whether it is ordered or merged.
         known: what the client's session has seen of the key before.
-        members: the updates that it runs, if this node has made it as a group (`groups.py`).
-        is_pipeline: its members are commands of one client, and were not begun.
+        members: the updates that it combines, if it is a group made by this node (`groups.py`).
+        is_pipeline: its members are pipelined commands of one client, not started individually.
         has_waited: it has waited for the read of another update, and does not wait again.
         is_alone: its group was refused, so it joins no other.
         results: one for each operation.
@@ -82,17 +82,17 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
 
     @property
     def dumped(self) -> MergeDumped | None:
-        """Its operation, if it restores a key."""
+        """The update's only operation if that restores a key from a dump, else None."""
         operations = self.change.operations
         return only if len(operations) == 1 and type(only := operations[0]) is MergeDumped else None
 
     def require_members(self) -> None:
-        """Refuse a group if a member was cancelled, since its pop would lose a job."""
+        """Refuse a group if a member was cancelled: a pop would remove an element for nobody."""
         if not self.is_pipeline and None in map(attrgetter("on_done"), self.members):
             raise NotReady("a client of the group has left")
 
     def follow_up(self, update: Update) -> "UpdateRequest[Siblings]":
-        """An extra update on behalf of this one. Its result is the state that it has read."""
+        """Make an extra update of the same key, whose result is the state that it reads."""
         return UpdateRequest(
             self.begins,
             attrgetter("state"),

@@ -16,7 +16,10 @@ TURN_STEPS_MAX: Final = STEPS_MAX
 """The script steps allowed per turn of the loop: one endless script, or about 2,000 usual ones."""
 
 GROUP_STEPS_MAX: Final = TURN_STEPS_MAX // 2
-"""Groups are refused once a turn has used this many, which leaves the rest to single scripts."""
+"""Groups of commands are refused once scripts have used this many steps in one loop iteration.
+
+The remaining steps are left to scripts that run alone.
+"""
 
 
 class ScriptRunner:
@@ -48,7 +51,10 @@ class ScriptRunner:
         return result
 
     def run_in_group(self, script: Script, draft: Draft, work: Steps) -> Result:
-        """As `run`, but a script that may have lacked time for another's sake refuses its group."""
+        """Like `run`, for a script in a group of commands. Raises `Overloaded` at a lower limit.
+
+        The group's commands then run alone, so no script fails because another used up the steps.
+        """
         if self._turn_steps < GROUP_STEPS_MAX:
             result = self.run(script, draft, work)
             if self._turn_steps < GROUP_STEPS_MAX:

@@ -8,15 +8,17 @@ In an ordered Redis database, `ordered.py` adds a ballot to step 2 and a stamp t
    from each other.
 2. It reads R replicas. This takes the place of a client's context: without it, an assignment would
    lose to an earlier one from a faster clock, and an increment to a delete that came before it.
-3. In one step it merges what it read into its own copy, joins, applies, and writes one value. That
-   state is sent as any write is. The collector's proof allows S (`stragglers_s_max`) from reading a
-   state to sending it (`node/tombstones/collector.py`), so S counts from step 2.
+3. Without yielding, it merges what it read into its own copy, joins the siblings, applies the
+   operations, and writes one value. That state is sent as any write is. Tombstone collection allows
+   S (`stragglers_s_max`) from reading a state to sending it (`node/tombstones/collector.py`), so S
+   counts from step 2.
 4. The state is sent even if nothing changed. Otherwise the retry of a failed delete would answer
    "missing" while only one replica has the tombstone.
-5. An operation with one winner needs a majority of the primaries in steps 2 and 3, and reads a
-   majority again afterwards. Of two such writes, the one whose majority was complete later finds
-   the other there, and is not acknowledged. Both may fail. Writes of other regions do not count:
-   they arrive at any time, so to miss them proves nothing.
+5. An operation that only one concurrent client may win (such as SET NX) needs a majority of the
+   primaries in steps 2 and 3, and reads a majority again afterwards. Of two such writes, the one
+   whose majority was complete later finds the other write in this second read, and is not
+   acknowledged. Both may fail. Writes of other regions do not count: they arrive at any time, so
+   their absence proves nothing.
 6. The other write may still arrive after that read. So the winner of a conditional write confirms
    it by a second write, which makes it outrank all others in the join.
 
@@ -72,7 +74,7 @@ LARGE_UPDATES_MAX: Final = 6
 
 _unpack_update = unpacker(Update, "an update")
 _unpack_group = unpacker(GroupUpdate, "a group of commands")
-_GROUP_START: Final = pack(GroupUpdate(()))[:1]  # the length of its array
+_GROUP_START: Final = pack(GroupUpdate(()))[:1]  # the first byte encodes the number of fields
 _unpack_results = unpacker(list[Result], "the results of an update")
 
 
@@ -133,7 +135,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
 
     async def _coordinate(self, request: AnyUpdateRequest) -> None:
         attempt = request.attempt
-        if isinstance(request.error, ChunksMissing | Unfinished):  # `store` handles these
+        if isinstance(request.error, ChunksMissing | Unfinished):  # `store` retries these
             request.error = None
         try:
             try:
@@ -150,7 +152,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         except DynamoError as error:
             error.definite |= attempt.minted_by is None
             raise
-        # 5, 6. Where updates merge, a winner looks for rivals and confirms.
+        # 5, 6. In an unordered database, a conditional write that has succeeded checks for
+        # concurrent writes, and confirms itself.
         if attempt.updated is not None and attempt.updated.has_won:
             await self._updater.confirm(request, self._update_writer.store)
 
@@ -183,7 +186,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     # -- 2. the ballot and the read ----------------------------------------------------------------
 
     async def _read(self, request: AnyUpdateRequest) -> None:
-        if request.phase is QUEUED:  # otherwise a batch has admitted it
+        if request.phase is QUEUED:  # otherwise a batch has done these steps
             self._writer.check_route(request.encoded, request.write, request.trace)
             await ordered.await_ballot(self._terms, request)
             self._updater.begin_read(request)
@@ -225,7 +228,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         return FallbackReason.EXPIRY if settles else None
 
     def may_repeat(self, request: AnyUpdateRequest) -> bool:
-        if request.members:  # each is repeated by itself
+        if request.members:  # a group is not retried; each of its members is
             return False
         if not request.mode.is_stamped or self._view.level < Feature.ORDERED_FLUSH.level:
             return True
@@ -257,7 +260,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     def changed(self, request: AnyUpdateRequest) -> NextStep | FallbackReason:
         attempt, updated = request.attempt, request.attempt.updated
         assert updated is not None, "it has been applied"
-        if attempt.term is not None and updated.is_stamped:  # the term's next update builds on it
+        if attempt.term is not None and updated.is_stamped:  # the next update builds on it
             attempt.term.last_stamps[request.encoded] = attempt.write_condition
         if not attempt.written or attempt.is_final:
             return NextStep.ANSWER

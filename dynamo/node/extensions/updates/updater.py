@@ -1,4 +1,4 @@
-"""What an update reads beyond R replicas, what it makes of its key, and how a winner is confirmed.
+"""The coordinator's work on an update: extra reads, applying it, confirming a conditional write.
 
 `update.py` has the order of these steps, and the reasons for them.
 """
@@ -105,7 +105,8 @@ class Updater:
     def begin_read(self, request: AnyUpdateRequest) -> None:
         """Set the times that depend on when an update's read starts.
 
-        These are the deadline for sending its state, and the time up to which expiries are final.
+        These are the deadline for sending its state, the first estimate of a round trip, and the
+        time up to which expiries are final.
         """
         request.attempt.sends_until_s = self._clock_s() + self._stragglers_s_max
         request.attempt.round_trip_s = self._last_read_s
@@ -116,8 +117,8 @@ class Updater:
     def may_settle(self, request: AnyUpdateRequest) -> bool:
         """Whether an update should read all primaries (`settle`), to drop expired data.
 
-        Unless the quorums are strict majorities, only a read of all primaries proves that an
-        expired incarnation was not extended.
+        Unless the quorums are strict majorities, only a read of all primaries proves that no
+        replica has extended the TTL of the expired data.
         """
         if (
             are_majorities(request.read, request.write)
@@ -133,7 +134,7 @@ class Updater:
         return False
 
     async def settle(self, request: AnyUpdateRequest, until_s: float) -> None:
-        """Read all primaries, to prove that no TTL was extended, and add to `request.state`.
+        """Read all primaries, to prove that no TTL was extended, and merge into `request.state`.
 
         If the read fails, the update treats no expiry as final.
         """
@@ -256,7 +257,7 @@ class Updater:
         return updated.state
 
     def _generation_of(self, key: bytes) -> int:
-        """The generation of an encoded key. Refuses a flushed one, so the update is retried."""
+        """The bucket generation of an encoded key. Raises a retryable error if it was flushed."""
         bucket, generation = generation_of(key)
         if (known := self._view.generations.known.get(bucket)) and generation < known.number:
             flushed = RequestError("the bucket was flushed meanwhile; try again")
@@ -265,19 +266,20 @@ class Updater:
         return generation
 
     def _time_read(self, attempt: UpdateAttempt, read_s: float) -> None:
-        """Estimate a round trip by an update's read, and by the last that ended before it began.
+        """Estimate the round-trip time from this update's read and the last read before it.
 
-        The shorter one counts, so that a stall which is over refuses nothing.
+        The shorter of the two durations is used, so that a stall that has already ended does not
+        cause updates to be refused.
         """
         if not attempt.is_read_timed:
             attempt.round_trip_s = min(attempt.round_trip_s, read_s)
             attempt.is_read_timed, self._last_read_s = True, read_s
 
     def _require_time(self, request: AnyUpdateRequest) -> None:
-        """Refuse to store an update whose answer would be late, since a pop would lose its job.
+        """Refuse an update whose answer would miss its deadline: a late pop would lose an element.
 
-        A forwarded one needs a second round trip: half for the reply, and half because its deadline
-        does not allow for the way here (`rpc/transit.py`).
+        A forwarded update needs a second round trip: half for the reply, and half because its
+        deadline does not include the request's transit time to this node (`rpc/transit.py`).
         """
         needed_s = request.attempt.round_trip_s * (2 if request.forwarded else 1)
         if self._clock_s() + needed_s >= request.deadline_s:
@@ -289,9 +291,9 @@ class Updater:
         """The counter above which an update of a large collection takes its dot.
 
         `own` has this attempt's actor, counter and send deadline. The counter of an earlier, paused
-        attempt is reused if its dot is still free, because the saved work has entries with it.
-        Any write since then shows in the key's clock, as no key is collected before that attempt's
-        deadline.
+        attempt is reused if its dot is still free, because the saved work has entries with that
+        dot. Any write since then shows in the key's clock, as no key is collected before that
+        attempt's deadline.
         """
         if forest.minted is not None:
             actor, minted_count, until_s = forest.minted
@@ -330,7 +332,7 @@ class Updater:
     async def confirm(
         self, request: AnyUpdateRequest, write: Callable[[AnyUpdateRequest], Awaitable[None]]
     ) -> None:
-        """Check that a conditional write had no rival in this region, and mark it as won."""
+        """Check that no write in this region raced with a conditional write, and mark it as won."""
         won, sends_until_s = request.attempt.updated, self._clock_s() + self._stragglers_s_max
         assert won is not None, "it has won"
 

@@ -1,7 +1,7 @@
 """Stores and sends an update on the slow path, with retries for large collections and full disks.
 
-A put needs no such retry. It keeps or drops the heads of the own copy and adds none, so it reads
-no chunk (`KeyChunks.batch_for_head`).
+A put needs no such retry. It keeps or drops the large collections in the local copy and never adds
+one, so it reads no chunk (`KeyChunks.batch_for_head`).
 """
 
 from collections import deque
@@ -36,7 +36,10 @@ from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.space import KeySpace
 
 _SWAPPED_BYTES_MAX: Final = 2**16
-"""More new chunks than this may be stored before those that they replace are freed."""
+"""If an update makes more bytes of new chunks than this, it needs space for old and new chunks.
+
+So many new chunks may be stored before the chunks that they replace are freed.
+"""
 
 _TOMBSTONE_BYTES: Final = 2**12
 
@@ -44,7 +47,7 @@ _SUPPLIED_MAX: Final = 2**12
 
 
 class UpdateWriter:
-    """Writes the updates that have read their keys."""
+    """Applies, stores and replicates an update after its read phase."""
 
     def __init__(
         self,
@@ -59,11 +62,11 @@ class UpdateWriter:
         self._writer = writer
         self._forests = forests
         self._copier = copier
-        # Epoch, new replica and key, for the chunks that such a replica was seen to have.
+        # (epoch, new replica, key) for each key whose chunks that replica is known to have.
         self._supplied: set[tuple[int, NodeId, bytes]] = set()
 
     async def store(self, request: AnyUpdateRequest) -> None:
-        """Apply and send an update unless a batch has, and wait for its quorum."""
+        """Apply and send an update, unless its batch already has, and wait for its quorum."""
         attempt, is_detached = request.attempt, False
         while not isinstance(request.phase, Writing):
             until_s = min(request.deadline_s, attempt.sends_until_s)
@@ -89,7 +92,7 @@ class UpdateWriter:
         await self._until_met(request)
 
     def unsupplied(self, request: AnyUpdateRequest, route: Route) -> list[NodeId]:
-        """The new replicas that may lack a key's chunks, if the write needs any of them."""
+        """The new replicas that may lack the key's chunks; [] if the quorum can do without them."""
         if not (route.preference.newcomers and roots_in(request.state)):
             return []
         if all(type(one) is Delete for one in request.change.operations):
@@ -103,16 +106,17 @@ class UpdateWriter:
         return [] if _can_spare(request, route, nodes) else nodes
 
     async def _supply_newcomers(self, request: AnyUpdateRequest, until_s: float) -> None:
-        """Wait until a quorum has the chunks, so that the update is refused before it has effect.
+        """Copy the key's chunks to the new replicas that the quorum needs, before the write.
 
-        They were usually sent ahead (`chunks/ahead_of_moves.py`), and this takes one round trip.
+        If that fails, the update is refused without effect. Usually the chunks were pre-copied
+        (`chunks/ahead_of_moves.py`), and this takes one round trip.
         """
         key, route = request.encoded, self._writer.route_of(request)
         left, clock_s = deque(self.unsupplied(request, route)), self._ctx.loop.time
         while left and self.unsupplied(request, route):
             node, turn_s = left.popleft(), min(until_s, clock_s() + QUICK_S)
             try:
-                with suppress(NoRoom):  # `_check_space` decides, since a removal needs no space
+                with suppress(NoRoom):  # left to `_check_space`: a removal needs no space
                     await self._copier.supply(node, key, roots_in(request.state), turn_s)
             except DynamoError as error:
                 if turn_s <= clock_s() < until_s:
@@ -140,7 +144,7 @@ class UpdateWriter:
         self.space.check(request.encoded, request.write, spaces, size_bytes, is_removal=is_removal)
 
     async def _until_met(self, request: AnyUpdateRequest) -> None:
-        """Wait for the quorum. A removal that did not fit is sent again, into the reserves."""
+        """Wait for the quorum. A removal that did not fit is resent, and may use reserved space."""
         attempt, writer = request.attempt, self._writer
         try:
             await writer.until_met(request)
@@ -148,7 +152,7 @@ class UpdateWriter:
         except OutOfSpace as error:
             after = decode_siblings(attempt.written)
             if not (_is_removal(request, request.state, after) or _may_hide_removal(request)):
-                if not error.acks:  # the next update builds on it only if a replica has it
+                if not error.acks:  # no replica stored it, so later updates must not build on it
                     writer.versions.forget(request.encoded)
                 raise
             await self.space.open_reserves(request.encoded)
@@ -202,7 +206,7 @@ def _can_spare(request: AnyUpdateRequest, route: Route, nodes: Container[NodeId]
 
 
 def _may_hide_removal(request: AnyUpdateRequest) -> bool:
-    """Whether this is a group of which a member alone might have had the reserves."""
+    """Whether this is a group with a command that, run alone, might use the space for removals."""
     update = request.change
     return type(update) is GroupUpdate and any(
         adds_no_data(one) or type(one) is Script for one in update.operations
@@ -210,6 +214,9 @@ def _may_hide_removal(request: AnyUpdateRequest) -> bool:
 
 
 def _is_removal(request: AnyUpdateRequest, before: Siblings, after: Siblings) -> bool:
-    """A join of siblings may be larger than each, so the operations count besides the sizes."""
+    """Whether an update counts as a removal: the key does not grow, or no operation adds data.
+
+    Sizes alone are not enough, because the merge of siblings may be larger than each sibling.
+    """
     is_no_larger = content_bytes(after) <= content_bytes(before)
     return is_no_larger or all(map(adds_no_data, request.change.operations))

@@ -4,10 +4,11 @@ A waiter is only woken, and then pops as any client does. So this code cannot lo
 wrong wake-up costs one empty pop. No wake-up is missed, for these reasons:
 
 1. A waiter has a ticket at a majority of its key's primaries, so every acknowledged push reaches a
-   node that has the ticket. Tickets follow when primaries fail, return or move.
-2. A primary wakes by what its copy holds (`wait_queues.py`), so a ticket may come after the push.
+   node that has the ticket. Tickets are moved when primaries fail, return or move.
+2. A primary wakes waiters based on the contents of its copy (`wait_queues.py`), so a ticket may
+   arrive after the push.
 3. Whenever a message fails, or a primary has lost the tickets, it is sent all of them again.
-4. While no majority can be reached, the waiter is woken at each renewal. Its pop then finds a way
+4. While no majority can be reached, the waiter is woken at each renewal. Its pop is then routed
    through another node, or fails.
 
 All tickets of one node at one primary share a lease, so idle waiters cost one message for each
@@ -182,7 +183,11 @@ class Waiters(Part):
                 self._feed_to_change(node, ticket.number).tickets[ticket.number] = ticket
 
     def _ticket_holders(self, key: Key, encoded: bytes) -> tuple[list[NodeId], bool]:
-        """The first majority of the reachable primaries (all in a move), and whether it is one."""
+        """The primaries at which to register a waiter, and whether they form a majority.
+
+        These are the first reachable primaries that form a majority, or all reachable primaries
+        while the partition is moving.
+        """
         properties = self._view.properties.of(Bucket(key.bucket_type, key.bucket))
         if properties is None:
             return [], False

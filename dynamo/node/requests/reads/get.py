@@ -1,6 +1,6 @@
 """A get, in the order of the Dynamo paper's section 4.5. Any node coordinates it.
 
-`Reader.get` takes the steps for one key, on the slow path. If R replicas agree, a batch takes them
+`Reader.get` runs these steps for one key, on the slow path. If R replicas agree, a batch runs them
 for many keys at once, and asks no more replicas than that (`read_batches.py`).
 """
 
@@ -20,10 +20,10 @@ from dynamo.node.requests.reads.session_search import SessionSearch
 
 
 class QueryAnswerer(Protocol):
-    """Sets `KeyRequest.seen`, if a read has `queries` that its state alone does not answer."""
+    """Answers a read's `queries` on a large collection, and sets `KeyRequest.seen`."""
 
     def answer_now(self, request: AnyKeyRequest, /) -> FallbackReason | None:
-        """Answer without waiting, or say why `answer` has to follow."""
+        """Answer without waiting, or return why the slow path must call `answer`."""
 
     async def answer(self, request: AnyKeyRequest, /) -> None:
         """Answer by the request's deadline, or raise a `DynamoError`."""
@@ -68,7 +68,7 @@ class Reader:
         """Set `request.state` to the merge of the replicas' answers, unless a batch has done so."""
         ctx, key, quorum = self._ctx, request.encoded, request.read
         while (phase := request.phase) is not HAS_READ:
-            if isinstance(phase, Reading):  # a batch has asked
+            if isinstance(phase, Reading):  # a batch has already sent the requests
                 read = phase.read
             else:
                 # 1. Find the first N reachable nodes of the key's preference list (4.3, 4.6).

@@ -82,7 +82,7 @@ class Read:
         Args:
             ctx: the node that coordinates.
             time: the time by which values expire.
-            senders: reach the replicas.
+            senders: send requests to the replicas.
             key: encoded key.
             route: the nodes to ask.
             quorum: the answers that are needed.

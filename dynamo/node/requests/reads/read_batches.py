@@ -1,13 +1,13 @@
 """The reads of a batch ask only as many primaries as their quorums need, the quickest ones.
 
-A batch decides one case: enough of them answer from complete copies, with the same clock, and the
-key exists or `notfound_ok` is set. If a peer takes longer than its 95th percentile, the next
-primary is asked as well. In any other case the key's answers go to a `Read`, which asks the
-remaining primaries at once and decides by its tally.
+A batch handles only the usual case: enough primaries answer from complete copies, with the same
+clock, and the key exists or `notfound_ok` is set. If a peer takes longer than its 95th percentile,
+the next primary is asked as well. In any other case the key's answers go to a `Read`, which asks
+the remaining primaries at once and decides by its tally.
 
-A read with a ballot also accepts a peer that is behind this node, as is usual while a key is being
-written. The merge of the two answers is this node's copy, and the write that follows repairs the
-peer.
+A read with a Paxos ballot also accepts a peer that is behind this node, as is usual while a key is
+being written. The merge of the two answers is this node's copy, and the write that follows repairs
+the peer.
 
 So a batched read behaves like a read of all primaries whose other requests are slow, and has the
 same guarantees. The primaries that had no part in a client's read are checked later
@@ -49,8 +49,8 @@ class _BatchedRead(Struct, eq=False):
     Attributes:
         sources: the nodes that are asked for the object. The others are asked for its clock.
         answers: those objects and clocks, and when they came.
-        hedges: how many spares were asked.
-        is_open: the batch may still decide it.
+        hedges: how many extra primaries were asked because others were slow.
+        is_open: the batch may still complete this read.
         is_unanimous: no peer is behind.
         of_all: the read of all primaries that has taken over, and gets the further answers.
     """
@@ -180,7 +180,10 @@ class ReadBatches:
             self._were_read(requests)
 
     def takes_own_copy(self, key: _BatchedRead, clock: bytes) -> bool:
-        """Let a read with a ballot find the newest local state, if that covers a peer's clock."""
+        """For a Paxos read, adopt the newest local state if it covers a peer's `clock`.
+
+        Returns whether the state was adopted.
+        """
         if not key.request.attempt.read_condition or key.sources != (key.me,) or not key.state:
             return False
         try:

@@ -23,7 +23,7 @@ def repair_primaries(
     clocks: Mapping[NodeId, bytes],
     notes: TraceRecorder | None,
 ) -> None:
-    """Send the merged state of a key to each primary that answered with another one.
+    """Send the merged state of a key to each primary that answered with a different state.
 
     Args:
         ctx: the node that coordinates.

@@ -58,7 +58,8 @@ class SessionSearch(Part):
     """Finds the writes that a session token names on other nodes, for read-your-writes.
 
     Attributes:
-        abroad: given an encoded key and its session entry, each returns other regions to search.
+        abroad: callbacks that return the other regions to search, given an encoded key and its
+            session entry.
     """
 
     def __init__(

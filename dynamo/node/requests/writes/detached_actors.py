@@ -58,7 +58,7 @@ class DetachedActors:
     def write(
         self, key: bytes, make_state: Callable[[Siblings, Actor], Siblings], *, replaces_all: bool
     ) -> Siblings:
-        """Add a detached write.
+        """Add a write that this node coordinates without a copy of its key (a *detached* write).
 
         Args:
             key: encoded.

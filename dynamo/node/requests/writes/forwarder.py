@@ -37,7 +37,7 @@ from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.replicas import ForwardWrite, WriteDone
 
 ToMessage = Callable[[Any, list[int], int], ForwardWrite]
-"""Makes the message for a request, as `WriteSteps.to_message` does."""
+"""Builds the message that forwards a write to its coordinator, like `WriteSteps.to_message`."""
 
 
 class WriteForwarder:
@@ -86,7 +86,7 @@ class WriteForwarder:
         self._fall_back(request, FallbackReason.FAILED)
 
     def route_to_forward(self, request: AnyWriteRequest) -> Route | None:
-        """The route by which another node may have to coordinate a write; None if this one does."""
+        """The route for forwarding a write; None if this node coordinates the write itself."""
         if isinstance(request.phase, Forwarded):
             return request.phase.route
         if request.phase is not QUEUED:  # a batch has begun to coordinate it

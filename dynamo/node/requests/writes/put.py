@@ -1,7 +1,7 @@
 """A put, in the order of the Dynamo paper's section 4: a value replaces what its context covers.
 
-`PutSteps.run` takes the steps for one key, on the slow path. In the usual case a batch takes the
-same steps for many keys at once (`write_batches.py`). A touch and a plain delete are puts too.
+`PutSteps.run` runs the steps for one key, on the slow path. In the usual case a batch runs the same
+steps for many keys at once (`write_batches.py`). A touch and a plain delete are puts too.
 """
 
 import math
@@ -42,7 +42,7 @@ _T = TypeVar("_T")
 
 
 class PutRequest(WriteRequest[_T], kw_only=True):
-    """The key request of a put."""
+    """A request to put one key. `change` has the value and its causal context."""
 
     change: Store
 
@@ -96,7 +96,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         return len(request.change.value)
 
     async def _forward(self, request: _Put) -> bool:
-        """Forward a put if this node is no primary. Returns whether one has coordinated it."""
+        """Forward a put if this node is not a primary. Returns True if a primary coordinated it."""
         size_bytes = original_bytes(request.change.value)
         bytes_max = self._ctx.config.siblings_bytes_max
         if request.phase is QUEUED and size_bytes > bytes_max and self._view.peers():

@@ -67,10 +67,11 @@ class Store(Struct):
 
 
 class VersionGenerator:
-    """Makes the states of the writes that this node coordinates.
+    """Computes the new state of a key for each write that this node coordinates.
 
     Attributes:
-        on_detached: called with the encoded key of each detached write.
+        on_detached: called with the encoded key of each write made without a local copy of the key
+            (a *detached* write).
     """
 
     def __init__(
@@ -87,7 +88,8 @@ class VersionGenerator:
             ctx: the node.
             time: the time by which values expire.
             stores: its copies and hints.
-            settled_ms: an instant up to which this node has missed no touch of an encoded key.
+            settled_ms: for an encoded key, the time up to which this node has seen all changes of
+                its expiry.
         """
         self._objects = stores.objects
         self.on_detached: list[Callable[[bytes], None]] = []
@@ -135,8 +137,8 @@ class VersionGenerator:
     ) -> list[bytes]:
         """Change a batch of encoded keys. Returns the encoded states to send to the other replicas.
 
-        Fewer states are returned if the keys are large. There are none if the own copies cannot be
-        written now; `on_stored` is not called then.
+        Fewer states are returned if the keys are large. The list is empty if the local copies
+        cannot be written now; `on_stored` is not called then.
 
         Raises:
             Overloaded: too many writes wait for the disk. No key has changed then. The same holds

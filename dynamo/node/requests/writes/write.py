@@ -5,8 +5,8 @@ Most writes need none of this, and come here only if something is unusual (`writ
 A write continues after its answer, so that it reaches N nodes and not only W: later replies still
 count, and a primary that fails late is still replaced by a stand-in. If there is no stand-in left,
 or none is allowed, the coordinator keeps the hint, beside its own copy if it has one. Such a hint
-never counts towards W. That of a large collection has no chunks, so it is kept only once the quorum
-has them.
+never counts towards W. The hint for a large collection does not include the collection's chunks, so
+it is kept only once a quorum has stored the write.
 
 Example: the primaries are A, B and C, and W = 2. A and B store the write, and the client gets its
 answer. Then C times out. The stand-in D is sent the write, and keeps it as a hint for C.
@@ -17,7 +17,7 @@ its disk has the state anyway. The price is that this replica is missing from W,
 error about the overload. Nor is a primary replaced that refuses because of the epoch: reads reach
 it, so they would not ask its stand-in.
 
-A node whose reason to refuse is about to pass is asked again (`WriteHooks`).
+A node that refuses for a temporary reason is asked again (`WriteHooks`).
 
 If this node is a stand-in itself and has no free space for the hint, the next stand-in takes its
 place before anything is sent. If there is none and the other nodes are too few, the write is
@@ -69,7 +69,7 @@ _HINTS_FULL = "no free space for hints on {}: start the missing nodes, or raise 
 
 
 class WriteHooks(Protocol):
-    """What only the parts above replication know about a write. Keys are encoded."""
+    """Callbacks through which extensions handle replicas' refusals of a write. Keys are encoded."""
 
     def frees_space(self, key: bytes) -> bool:
         """Whether a node that had no space for this key frees some when it is asked again."""
@@ -78,16 +78,16 @@ class WriteHooks(Protocol):
         """Note that a node had no space for a write."""
 
     def is_catching_up(self, node: NodeId, key: bytes, refusal: DynamoError) -> bool:
-        """Whether a primary has refused for lack of data that is now on its way there."""
+        """Whether a primary refused the write for lack of data that is now being copied to it."""
 
     def on_refused(self, key: bytes, condition: bytes, refusal: DynamoError) -> RequestError | None:
-        """Note a refusal. May return the error for the client, should the quorum be lost."""
+        """Record a refusal. May return the error that the client gets if the quorum is not met."""
 
     def is_head(self, state: bytes) -> bool:
-        """Whether an encoded state refers to data that only its primaries hold."""
+        """Whether an encoded state is a large collection's root record, without its chunks."""
 
     def term_in(self, condition: bytes) -> int | None:
-        """The `term` for the receipt of a write with this condition."""
+        """The Paxos term number to show in the receipt of a write with this condition, if any."""
 
 
 class Write:
@@ -117,7 +117,7 @@ class Write:
         Args:
             ctx: the node that coordinates; it keeps the hints that no other node takes.
             send: sends a request to a node.
-            hooks: judge the refusals of replicas.
+            hooks: handle the refusals of replicas.
             key: encoded key.
             route: the nodes to ask first.
             quorum: the acknowledgements that are needed.
@@ -275,7 +275,10 @@ class Write:
                 self.done.set_exception(self._quorum_error())
 
     def _waits_for_catch_up(self, node: NodeId, refusal: DynamoError) -> bool:
-        """Whether to ask a primary again once it has caught up, which may outlast a timeout."""
+        """If a refusing primary is catching up, ask it again afterwards, and return True.
+
+        Catching up may take longer than a replica timeout.
+        """
         ctx, is_behind = self._ctx, partial(self._hooks.is_catching_up, node, self._key, refusal)
 
         def is_wanted() -> bool:
@@ -341,7 +344,8 @@ class Write:
         replaced = not isinstance(error, Overloaded | PlacementAhead) and self._ask_stand_in(
             primary, failed
         )
-        # This node may have refused to stand in for a head, of which it still keeps a hint.
+        # If this node failed as a stand-in for a large collection, it can still keep a hint,
+        # because such a hint needs no chunks.
         me = self._ctx.me
         if not replaced and (failed != me or (primary != me and self._hooks.is_head(self._state))):
             self._keep_hint(primary)
@@ -425,7 +429,7 @@ def _too_few_nodes(tally: Tally) -> QuorumError:
 
 
 def no_space_on(nodes: Iterable[NodeId], *, evicts: bool) -> str:
-    """Cause and remedies of a write that did not fit, in a bucket that `evicts` keys or not."""
+    """The error message for a write that did not fit. `evicts`: the bucket has eviction enabled."""
     remedy = "let more keys be evicted (TTLs, or allkeys-random)"
     return (
         f"no free space on {', '.join(sorted(nodes))}: delete keys,"
