@@ -9,7 +9,8 @@ read has ended. Then they read once, add 3, write once, and are answered with 2,
 
 1. Each member has begun before the group's read, and ends after its write. So all can take effect
    at the group's place in the order of the key, one after the other.
-2. A group has the earliest deadline of its members, and the limits of one update.
+2. A group has the earliest deadline of its members, and the limits of one update. The size of its
+   key is checked once, after the last member.
 3. A group is refused without effect whenever a member might get a different result on its own: at
    any limit (`core/datatypes/updates.py`, `script_runner.py`), if space is short (`writer.py`), or
    if a client has cancelled (`request.py`). Operations that can abort their update join no group.
