@@ -161,7 +161,7 @@ def run(name: str, simulated: bool, **options: Unpack[_Options]) -> None:
     NAME may be an experiment's number too, such as E1, or a file that `new` has written.
     """
     options["cuts"] = options["cuts"] or (SETS[name].cuts if name in SETS else ALL_CUTS)
-    experiments = files.named_or_read(name)
+    experiments = files.resolve_experiments(name)
     title = experiments[0].name if files.is_path(name) else name
     _perform(title, experiments, options, simulated=simulated)
 

@@ -24,7 +24,7 @@ from dynamo.terminal.options import (
     NODES_VARIABLE,
     blames_variable,
     connection_advice,
-    for_same_nodes,
+    with_connection_options,
 )
 from dynamo.terminal.text import guard_terminal
 from dynamo.version import VERSION
@@ -76,7 +76,7 @@ _DECLARED_IN = {
 }
 """Lazily loaded commands, as "module:attribute". A module is imported when its command runs."""
 
-_BY_TASK = {
+_HELP_SECTIONS = {
     "Try it": "demo up put get delete status chaos",
     "Watch the mechanisms": "locate hints gossip divergence tombstones",
     "Keys and buckets": "keys touch buckets bucket bucket-type",
@@ -96,7 +96,7 @@ class Commands(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in _DECLARED_IN:
-            with _importing():
+            with _gc_paused_for_imports():
                 return cast(click.Command, pkgutil.resolve_name(_DECLARED_IN[cmd_name]))
         if cmd_name == "flush" and not ctx.resilient_parsing:
             ctx.fail("No such command 'flush'. To remove all keys, use `dynamo bucket flush`.")
@@ -107,7 +107,7 @@ class Commands(click.Group):
         limit = formatter.width - width - 6  # 6 columns are click's indent and gap
         formatter.write_paragraph()
         formatter.write_heading("Commands")  # scripts that parse the help look for this heading
-        for heading, names in _BY_TASK.items():
+        for heading, names in _HELP_SECTIONS.items():
             with formatter.section(heading):
                 formatter.write_dl(
                     [
@@ -126,7 +126,7 @@ class Commands(click.Group):
                 said.append(f"The address is from {NODES_VARIABLE}; change that, or give --node.")
             else:
                 said += connection_advice(said[0])
-            raise click.ClickException(for_same_nodes("\n".join(said))) from error
+            raise click.ClickException(with_connection_options("\n".join(said))) from error
 
     def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  as click has it
         guard_terminal()
@@ -144,7 +144,7 @@ class Commands(click.Group):
 
 
 @contextmanager
-def _importing() -> Iterator[None]:
+def _gc_paused_for_imports() -> Iterator[None]:
     """Pause garbage collection during imports, and exempt the imported modules from it.
 
     They last as long as the process, so scanning them would be wasted time.
@@ -335,7 +335,7 @@ def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int |
 
         supervise(config, processes, stop_on_eof=stop_on_eof)
         return
-    with _importing():
+    with _gc_paused_for_imports():
         from dynamo.serve import serve as run_node
         from dynamo.serve import serve_supervised
 

@@ -278,7 +278,7 @@ class LabClient:
         door = self._bucket(node, mode, bucket, on_receipt)
         if mode.conflicts.is_datatype:
             return await self._merged(asked, door, mode)
-        options = _to_read(mode)
+        options = _read_options(mode)
         options["session"] = self._session(mode, bucket)
         return await self._shown(asked, door.get(key, **options))
 
@@ -313,7 +313,7 @@ class LabClient:
             note=note,
         )
         door = self._bucket(node, mode, bucket)
-        how = cast("UpdateOptions", _to_write(mode))
+        how = cast("UpdateOptions", _write_options(mode))
         if mode.conflicts is Conflicts.SET:
             return await self._done(asked, door.set(key).add(name, **how))
         if ttl_s is None:
@@ -381,7 +381,7 @@ class LabClient:
         )
         context = _context(based_on)
         door = self._bucket(node, mode, bucket, on_receipt)
-        options = _to_write(mode)
+        options = _write_options(mode)
         options["ttl_s"], options["session"] = ttl_s, self._session(mode, bucket)
         if returning:
             shows = door.put_returning(
@@ -453,7 +453,7 @@ class LabClient:
             intended_s=None,
             note=TOUCH,
         )
-        how = cast("UpdateOptions", {**_to_read(mode), **_to_write(mode), "ttl_s": ttl_s})
+        how = cast("UpdateOptions", {**_read_options(mode), **_write_options(mode), "ttl_s": ttl_s})
         try:
             is_there = await self._bucket(node, mode, bucket).touch(key, **how)
         except DynamoError as error:
@@ -516,7 +516,7 @@ class LabClient:
         """The reply to a read of a data type: the number of a counter, or the members of a set."""
         key = door.counter if mode.conflicts is Conflicts.COUNTER else door.set
         try:
-            found = await key(asked.key).get(**_to_read(mode))
+            found = await key(asked.key).get(**_read_options(mode))
         except DynamoError as error:
             return self._failed(asked, error)
         value = found.value
@@ -548,11 +548,11 @@ class LabClient:
         return Reply(index=asked.index, outcome=outcome)
 
 
-def _to_read(mode: Mode) -> ReadOptions:
+def _read_options(mode: Mode) -> ReadOptions:
     return {"r": mode.r, "pr": mode.pr or None, "sloppy_quorum": mode.sloppy}
 
 
-def _to_write(mode: Mode) -> PutOptions:
+def _write_options(mode: Mode) -> PutOptions:
     # Without `dw`, the bucket's default applies, which is a quorum even if `w` is smaller.
     return {"w": mode.w, "dw": mode.w, "pw": mode.pw or None, "sloppy_quorum": mode.sloppy}
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from chaos.access.mesh import Mesh
-from chaos.breakable.in_force import CUTS, InForce
+from chaos.breakable.active_faults import CUTS, ActiveFaults
 from chaos.breakable.wiring import CLIENTS
 from chaos.model import links
 from chaos.model.links import CutKind, Effect, Link, Toxic
@@ -11,11 +11,11 @@ from chaos.model.verbs import LOST_REPLY
 from dynamo.local.node_process import NodeProcess, ProcessState
 
 
-async def set_process(node: NodeProcess, faults: InForce) -> None:
+async def set_process(node: NodeProcess, faults: ActiveFaults) -> None:
     """Kill, start, pause or resume a node, and set its clock offset, to match the active faults."""
-    clock = faults.on_nodes("clock").get(node.name)
+    clock = faults.faults_by_node("clock").get(node.name)
     offset_s = float(clock.offset_s if clock else 0)
-    is_killed = node.name in faults.on_nodes("kill")
+    is_killed = node.name in faults.faults_by_node("kill")
     if is_killed:
         await node.kill()
     if offset_s != node.config.clock_offset_s:  # a node reads the offset only when it starts
@@ -27,26 +27,26 @@ async def set_process(node: NodeProcess, faults: InForce) -> None:
         await node.start()
     if node.state is ProcessState.STARTING:
         await node.ready()
-    if node.name in faults.on_nodes("pause"):
+    if node.name in faults.faults_by_node("pause"):
         node.pause()
     else:
         node.resume()
 
 
-async def set_links(mesh: Mesh | None, faults: InForce) -> None:
+async def set_links(mesh: Mesh | None, faults: ActiveFaults) -> None:
     """Configure the proxy of every link to match the active faults."""
     if mesh is None:
         return
     toxics: dict[Link, list[Toxic]] = {}
-    for way, fault in faults.on_ways("delay").items():
+    for way, fault in faults.faults_by_direction("delay").items():
         for link, stream in way.streams if fault.delay_ms else ():
             toxics.setdefault(link, []).append(links.latency(stream, fault.delay_ms))
-    for node in faults.on_nodes("lose-replies"):
+    for node in faults.faults_by_node("lose-replies"):
         toxics |= {Link(client, node): [LOST_REPLY] for client in CLIENTS}
-    cuts = links.cut(faults.on_ways(*CUTS), CutKind.DROP, mesh.links)
+    cuts = links.cut(faults.faults_by_direction(*CUTS), CutKind.DROP, mesh.links)
     disturbed = links.disturb_each("fault", toxics).toxics
     # A dead node refuses connections, which tells a client that its request had no effect.
-    dead = faults.on_nodes("kill")
+    dead = faults.faults_by_node("kill")
     effect = Effect(
         refused=frozenset(link for link in mesh.client_links if link.target in dead),
         toxics={

@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from chaos.breakable import observations
+from chaos.breakable.active_faults import CUTS, STOP_VERBS, ActiveFaults
 from chaos.breakable.applying import set_links, set_process
-from chaos.breakable.in_force import CUTS, STOPS, InForce
 from chaos.breakable.situation import ShownNode, Situation
-from chaos.breakable.wiring import ADDED_MAX, emptied, wired
+from chaos.breakable.wiring import ADDED_NODES_MAX, emptied, wired
 from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
 from chaos.host.ports import HOST, free_base_port
 from chaos.model.links import Link
@@ -37,7 +37,7 @@ from dynamo.local.cluster_directory import NODES_DEFAULT
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.settling import ask_removed
 
-_TURN_S_MAX: Final = 60.0
+_LOCK_WAIT_S_MAX: Final = 60.0
 _HISTORY_MAX: Final = 50
 
 ON_CHANGE: Final = ContextVar[Callable[[], object]]("on_change", default=lambda: None)
@@ -76,9 +76,9 @@ class ClusterControl:
             say: called with startup progress, and with the result line of each operation.
         """
         self.data_dir = data_dir
-        self.base_port = base_port or free_base_port((nodes or NODES_DEFAULT) + ADDED_MAX)
+        self.base_port = base_port or free_base_port((nodes or NODES_DEFAULT) + ADDED_NODES_MAX)
         self.history: deque[tuple[str, str]] = deque(maxlen=_HISTORY_MAX)
-        self._wired = wired(
+        self._cluster_context = wired(
             data_dir,
             nodes=nodes,
             base_port=self.base_port,
@@ -90,11 +90,11 @@ class ClusterControl:
         self._say = say
         self._stack = AsyncExitStack()
         self._lock = asyncio.Lock()
-        self._faults = InForce()
+        self._faults = ActiveFaults()
         self._added = 0
 
     async def __aenter__(self) -> Self:
-        running = await self._stack.enter_async_context(self._wired)
+        running = await self._stack.enter_async_context(self._cluster_context)
         self._local, self._mesh, self._no_toxiproxy = running
         return self
 
@@ -132,15 +132,17 @@ class ClusterControl:
 
     def show(self) -> Situation:
         """The current state of each node, and the active faults."""
-        delays = sorted(self._faults.on_ways("delay").items())
+        delays = sorted(self._faults.faults_by_direction("delay").items())
         return Situation(
             nodes={name: ShownNode(node.url, node.state) for name, node in self.nodes.items()},
-            cuts=[(way.source, way.target) for way in sorted(self._faults.on_ways(*CUTS))],
+            cuts=[
+                (way.source, way.target) for way in sorted(self._faults.faults_by_direction(*CUTS))
+            ],
             delays=[(way.source, way.target, one.delay_ms) for way, one in delays if one.delay_ms],
             others=[
                 replace(fault, groups=((node,),)).sentence
                 for verb in ("lose-replies", "clock")
-                for node, fault in sorted(self._faults.on_nodes(verb).items())
+                for node, fault in sorted(self._faults.faults_by_node(verb).items())
                 if fault.offset_s or verb != "clock"
             ],
             no_toxiproxy=self._no_toxiproxy,
@@ -162,7 +164,7 @@ class ClusterControl:
         async with self._turn():
             self._require_possible(fault.among(self.nodes))
             self._faults.begin(key, fault, self.nodes)
-            await self._follow(fault.nodes if fault.verb in (*STOPS, "clock") else ())
+            await self._follow(fault.nodes if fault.verb in (*STOP_VERBS, "clock") else ())
             return self._record(str(fault), await self._noticed())
 
     async def undo(self, key: object) -> str:
@@ -176,7 +178,7 @@ class ClusterControl:
         Waits for hinted handoff. Killed and paused nodes stay so until `start`.
         """
         async with self._turn():
-            skewed = self._faults.on_nodes("clock")
+            skewed = self._faults.faults_by_node("clock")
             self._faults.heal(source, target, self.nodes)
             return self._record(f"heal {source} {target}", await self._repaired(skewed))
 
@@ -184,7 +186,7 @@ class ClusterControl:
         """Restart or resume these nodes (by default all), and wait for hinted handoff."""
         async with self._turn():
             names = [node.name for node in self._named(nodes or ",".join(self.nodes))]
-            self._faults.end(STOPS, names)
+            self._faults.end(STOP_VERBS, names)
             return self._record(f"start {nodes}", await self._repaired(names))
 
     async def recover(self) -> str:
@@ -192,18 +194,18 @@ class ClusterControl:
         async with self._turn():
             self._faults.end(VERBS)
             said = await self._repaired(self.nodes)
-            await observations.until_none(lambda: observations.why_unequal(self._serving[0]))
+            await observations.wait_until_clear(lambda: observations.why_unequal(self._serving[0]))
             return said
 
     async def reset(self) -> str:
         """Reset a test cluster to its initial state: no faults, no data, the original members."""
         assert self._for_tests
         async with self._turn(asks_nodes=False):
-            self._faults, self._added = InForce(), 0
+            self._faults, self._added = ActiveFaults(), 0
             await set_links(self._mesh, self._faults)
             await emptied(self._local)
             await set_links(self._mesh, self._faults)
-            await observations.until_none(
+            await observations.wait_until_clear(
                 lambda: observations.why_unnoticed(self._serving, self.show())
             )
             return "The cluster is healed and empty."
@@ -211,7 +213,7 @@ class ClusterControl:
     def _require_possible(self, fault: FaultSpec) -> None:
         if fault.verb == "lose-replies" and not self._for_tests:
             raise SettingError("the demo's clients reach the nodes directly, and lose no replies")
-        if self._mesh is None and fault.verb not in (*STOPS, "clock"):
+        if self._mesh is None and fault.verb not in (*STOP_VERBS, "clock"):
             raise ServerMissing(f"split, cut and delay are missing. {self._no_toxiproxy}")
         down = [name for name in fault.nodes if self.nodes[name].pid is None]
         if fault.verb == "pause" and down:
@@ -231,9 +233,11 @@ class ClusterControl:
     async def add(self) -> str:
         """Start a new node, and wait until it has its partitions."""
         async with self._turn():
-            self._require_whole()
-            if self._added == ADDED_MAX:
-                raise SettingError(f"{ADDED_MAX} nodes can join in one run; restart to add more")
+            self._require_no_faults()
+            if self._added == ADDED_NODES_MAX:
+                raise SettingError(
+                    f"{ADDED_NODES_MAX} nodes can join in one run; restart to add more"
+                )
             before = len(self.nodes)
             try:
                 [node] = await self._local.add()
@@ -250,7 +254,7 @@ class ClusterControl:
         """Let nodes hand over their partitions and exit."""
         async with self._turn():
             names = [node.name for node in self._named(nodes)]
-            self._require_whole()
+            self._require_no_faults()
             async with self._serving[0].client(observations.NOTICED_S_MAX) as client:
                 try:
                     plan = await client.plan_changes({"leave": names})
@@ -261,7 +265,7 @@ class ClusterControl:
             said = f"{','.join(names)} left, and {','.join(self.nodes)} now hold all partitions."
             return self._record(f"leave {nodes}", said)
 
-    def _require_whole(self) -> None:
+    def _require_no_faults(self) -> None:
         if faults := self.show().faults():
             raise SettingError(
                 f"moving partitions needs all nodes and links ({'; '.join(faults)}):"
@@ -288,7 +292,7 @@ class ClusterControl:
     @asynccontextmanager
     async def _turn(self, *, asks_nodes: bool = True) -> AsyncIterator[None]:
         try:
-            async with asyncio.timeout(_TURN_S_MAX):
+            async with asyncio.timeout(_LOCK_WAIT_S_MAX):
                 await self._lock.acquire()
         except TimeoutError:
             raise SettingError("earlier verbs are still under way; try again after them") from None
@@ -317,7 +321,7 @@ class ClusterControl:
 
     async def _noticed(self) -> str:
         ON_CHANGE.get()()
-        await observations.until_none(
+        await observations.wait_until_clear(
             lambda: observations.why_unnoticed(self._serving, self.show())
         )
         return await self.describe()
@@ -339,7 +343,7 @@ class ClusterControl:
         finally:
             await self._follow(names)
         described = await self._noticed()
-        await observations.until_none(why_undelivered)
+        await observations.wait_until_clear(why_undelivered)
         delivered = 0
         for node in self._serving:
             delivered += await observations.hints_delivered(node) - before.get(node.pid, 0)

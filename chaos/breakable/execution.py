@@ -24,7 +24,7 @@ from dynamo.errors import DynamoError
 from dynamo.terminal.options import NODES_VARIABLE
 
 _CALM_S: Final = (0.5, 2.0)
-_LASTS_S: Final = (1.0, 4.0)
+_FAULT_DURATION_S: Final = (1.0, 4.0)
 _STOP_S_MAX: Final = 5.0
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
@@ -44,7 +44,9 @@ def turns(seed: int, nodes: Sequence[str], faults: Sequence[FaultSpec]) -> Itera
     """An endless fault schedule: cycles through `faults`, or draws random ones if it is empty."""
     rng = Random(seed)
     for given in itertools.cycle(faults or [None]):
-        yield Turn(rng.uniform(*_CALM_S), given or _drawn(rng, nodes), rng.uniform(*_LASTS_S))
+        yield Turn(
+            rng.uniform(*_CALM_S), given or _drawn(rng, nodes), rng.uniform(*_FAULT_DURATION_S)
+        )
 
 
 def _drawn(rng: Random, nodes: Sequence[str]) -> FaultSpec:
@@ -71,7 +73,7 @@ class Execution:
         self._signal = 0
         self._begun_s = 0.0
         self._faults = 0
-        self._wants_calm = asyncio.Event()
+        self._recovery_requested = asyncio.Event()
 
     async def run(self, nodes: int) -> int:
         """The command's exit status, or 128 plus the number of the signal that ended it.
@@ -106,16 +108,16 @@ class Execution:
 
     async def _under_faults(self, control: ClusterControl) -> int:
         async def recovered() -> str:
-            self._wants_calm.set()
+            self._recovery_requested.set()
             return await asyncio.shield(breaking)
 
-        async with _answering(recovered) as recover_url:
+        async with _serve_callback(recovered) as recover_url:
             variables = {
                 NODES_VARIABLE: ",".join(control.urls()),
                 "DYNAMO_REDIS_URLS": ",".join(map(control.redis_url, control.nodes)),
                 "DYNAMO_RECOVER_URL": recover_url,
             }
-            breaking = asyncio.create_task(self._break_until_asked(control))
+            breaking = asyncio.create_task(self._inject_until_recovery(control))
             try:
                 self._process = process = await asyncio.create_subprocess_exec(
                     *self._command, env=os.environ | variables
@@ -133,14 +135,14 @@ class Execution:
                 breaking.cancel()
                 await asyncio.wait([breaking])
         if not self._faults:
-            did = "asked to recover" if self._wants_calm.is_set() else "ended"
+            did = "asked to recover" if self._recovery_requested.is_set() else "ended"
             self._say(f"the command {did} before any fault began, so it met none")
         return status if status >= 0 else 128 - status
 
-    async def _break_until_asked(self, control: ClusterControl) -> str:
+    async def _inject_until_recovery(self, control: ClusterControl) -> str:
         self._begun_s = asyncio.get_running_loop().time()
         for turn in self._schedule:
-            if await self._is_asked_within(turn.calm_s):
+            if await self._is_recovery_requested_within(turn.calm_s):
                 break
             await self._break(control, turn)
         await control.recover()
@@ -154,22 +156,22 @@ class Execution:
 
         before = ON_CHANGE.set(begun)
         await control.make(turn.fault, turn)
-        await self._is_asked_within(turn.lasts_s)
+        await self._is_recovery_requested_within(turn.lasts_s)
         ON_CHANGE.set(lambda: self._tell("that fault has ended"))
         await control.undo(turn)
         ON_CHANGE.reset(before)
 
-    async def _is_asked_within(self, wait_s: float) -> bool:
+    async def _is_recovery_requested_within(self, wait_s: float) -> bool:
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._wants_calm.wait(), wait_s)
-        return self._wants_calm.is_set()
+            await asyncio.wait_for(self._recovery_requested.wait(), wait_s)
+        return self._recovery_requested.is_set()
 
     def _tell(self, said: str) -> None:
         self._say(f"{asyncio.get_running_loop().time() - self._begun_s:5.1f} s  {said}")
 
 
 @asynccontextmanager
-async def _answering(work: Callable[[], Awaitable[str]]) -> AsyncIterator[str]:
+async def _serve_callback(work: Callable[[], Awaitable[str]]) -> AsyncIterator[str]:
     """Serve a URL that calls `work` and responds with its result.
 
     The path is random, so that a web page in the user's browser cannot guess it.

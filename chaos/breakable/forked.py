@@ -14,7 +14,7 @@ from dynamo.local.node_process import COMMAND, READY_S_MAX, STOP_S_MAX, NodeProc
 from dynamo.settings import Settings, write
 from dynamo.variables import without_settings
 
-_GONE: Final = "the process that forks the nodes has exited"
+_FORK_SERVER_EXITED: Final = "the process that forks the nodes has exited"
 
 
 class _Child:
@@ -34,7 +34,7 @@ class _Child:
         await self._ended.wait()
 
 
-class _Forks:
+class _ForkClient:
     """The client of a fork server: sends it requests, and tracks the children that it reports."""
 
     def __init__(self, requests: asyncio.StreamWriter, answers: asyncio.StreamReader) -> None:
@@ -43,12 +43,12 @@ class _Forks:
 
     async def fork(self, *words: str) -> _Child:
         if self._answers.at_eof():
-            raise OSError(_GONE)
+            raise OSError(_FORK_SERVER_EXITED)
         self._asked.append(child := _Child())
         self._requests.write(f"{json.dumps(words)}\n".encode())
         await asyncio.wait_for(child.started.wait(), READY_S_MAX)
         if not child.pid:
-            raise OSError(_GONE)
+            raise OSError(_FORK_SERVER_EXITED)
         return child
 
     async def follow(self) -> None:
@@ -67,7 +67,13 @@ class _Forks:
 
 class _ForkedNode(NodeProcess):
     def __init__(
-        self, forks: _Forks, settings: Settings, home: Path, lock_fd: int, *, command: Sequence[str]
+        self,
+        forks: _ForkClient,
+        settings: Settings,
+        home: Path,
+        lock_fd: int,
+        *,
+        command: Sequence[str],
     ) -> None:
         super().__init__(settings, home, lock_fd, command=command)
         self._forks = forks
@@ -95,7 +101,7 @@ async def forked_nodes(data_dir: Path) -> AsyncIterator[Callable[..., NodeProces
     )
     assert server.stdin is not None
     assert server.stdout is not None
-    forks = _Forks(server.stdin, server.stdout)
+    forks = _ForkClient(server.stdin, server.stdout)
     following = asyncio.create_task(forks.follow())
     try:
         yield partial(_ForkedNode, forks)

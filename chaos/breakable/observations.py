@@ -29,7 +29,7 @@ _SEARCH_S_MAX: Final = 5.0
 _NAMED_MAX: Final = 5
 
 
-async def until_none(obstacle: Callable[[], Awaitable[str]]) -> None:
+async def wait_until_clear(obstacle: Callable[[], Awaitable[str]]) -> None:
     """Poll `obstacle`, which returns a reason to keep waiting, until it returns "".
 
     Raises `ClusterError` with the last reason after `NOTICED_S_MAX`.

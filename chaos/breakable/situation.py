@@ -72,10 +72,10 @@ class Situation(Struct, frozen=True, kw_only=True):
         """
         if not self.reaches(source, target):
             return False
-        return None if (source, target) in self._too_slow else True
+        return None if (source, target) in self._slow_links else True
 
     @property
-    def _too_slow(self) -> list[tuple[str, str]]:
+    def _slow_links(self) -> list[tuple[str, str]]:
         return [(a, b) for a, b, delay_ms in self.delays if delay_ms > _HARMLESS_DELAY_MS]
 
     def faults(self) -> list[str]:
@@ -86,16 +86,16 @@ class Situation(Struct, frozen=True, kw_only=True):
         slow = _grouped((f"{delay_ms} ms", (a, b)) for a, b, delay_ms in self.delays)
         return [
             *(f"{','.join(names)} {state}" for state, names in down.items()),
-            *(f"{a} cut off from {b}" for a, b in _bundled(both)),
-            *(f"{a} cannot send to {b}" for a, b in _bundled(set(self.cuts) - set(both))),
-            *(f"{ms} between {a} and {b}" for ms in slow for a, b in _bundled(slow[ms])),
+            *(f"{a} cut off from {b}" for a, b in _group_pairs(both)),
+            *(f"{a} cannot send to {b}" for a, b in _group_pairs(set(self.cuts) - set(both))),
+            *(f"{ms} between {a} and {b}" for ms in slow for a, b in _group_pairs(slow[ms])),
             *self.others,
         ]
 
     def meaning(self, primaries: Sequence[Sequence[str]]) -> str:
         """A sentence on which nodes reach a majority quorum, given each partition's primaries."""
-        if self._too_slow:
-            worst = Situation(nodes=self.nodes, cuts=[*self.cuts, *self._too_slow])
+        if self._slow_links:
+            worst = Situation(nodes=self.nodes, cuts=[*self.cuts, *self._slow_links])
             return f"Such slow links may act like cut ones. At worst: {worst.meaning(primaries)}"
         sloppy = [node for node in self.serving if self._percent(node, primaries, sloppy=True)]
         if not sloppy:
@@ -131,7 +131,7 @@ def _grouped(pairs: Iterable[tuple[_Key, _Value]]) -> dict[_Key, list[_Value]]:
     return groups
 
 
-def _bundled(ways: Collection[tuple[str, str]]) -> list[tuple[str, str]]:
+def _group_pairs(ways: Collection[tuple[str, str]]) -> list[tuple[str, str]]:
     """Merge (source, target) pairs into pairs of groups, such as ("n1,n2", "n3,n4").
 
     Sources with the same targets form one group. A pair and its reverse are listed only once.

@@ -25,7 +25,7 @@ from dynamo.settings import Settings
 NODES_MAX: Final = 20
 """The largest cluster that can be started, since the number of proxies grows quadratically."""
 
-ADDED_MAX: Final = 7
+ADDED_NODES_MAX: Final = 7
 """How many nodes can be added while the cluster runs. Their proxies are created in advance, because
 a node reads its peers' proxy addresses only when it starts."""
 
@@ -36,7 +36,7 @@ _SETTINGS: Final = Settings(
 """The settings of a new demo cluster: few enough partitions to draw the ring, buckets that keep
 siblings, and prompt hinted handoff."""
 
-_FOR_TESTS: Final = Settings(
+_TEST_SETTINGS: Final = Settings(
     cluster=ClusterConfig(partitions=64), node=replace(_SETTINGS.node, anti_entropy_interval_s=1.0)
 )
 """The settings of a test cluster. Buckets keep the defaults that they have in production."""
@@ -44,10 +44,10 @@ _FOR_TESTS: Final = Settings(
 CLIENTS: Final = ("http", "redis")
 """The names of the clients in a test cluster. Each has its own proxy link to every node."""
 
-_EMPTY: Final = "empty"
+_INITIAL_DATA_DIR: Final = "empty"
 
 
-class Wired(NamedTuple):
+class ProxiedCluster(NamedTuple):
     """A running cluster and its proxies. If `mesh` is None, `no_toxiproxy` gives the reason."""
 
     local: LocalCluster
@@ -58,7 +58,7 @@ class Wired(NamedTuple):
 @asynccontextmanager
 async def wired(
     data_dir: Path, *, nodes: int | None, base_port: int, fresh: bool, for_tests: bool, say: Say
-) -> AsyncIterator[Wired]:
+) -> AsyncIterator[ProxiedCluster]:
     """Run the nodes until the block ends. If there is no Toxiproxy, they connect directly.
 
     A cluster `for_tests` has proxies for its clients too, and `emptied` can reset it.
@@ -71,7 +71,7 @@ async def wired(
     with closing(ClusterDirectory(data_dir, nodes=nodes, fresh=fresh)) as directory:
         if (directory.path / ADMIN_LOGIN).exists():
             raise SettingError(f"the cluster in {data_dir} needs logins; use another --data-dir")
-        names = directory.node_ids + directory.unused_ids(ADDED_MAX)
+        names = directory.node_ids + directory.unused_ids(ADDED_NODES_MAX)
         shared = None if directory.shared_path.exists() else _SETTINGS
     http_ports = {name: base_port + number_of(name) - 1 for name in names}
     ports = [NodePorts(name, port + RPC_PORT_OFFSET, port) for name, port in http_ports.items()]
@@ -104,16 +104,18 @@ async def wired(
             data_dir,
             nodes=nodes,
             base_port=base_port,
-            shared=_FOR_TESTS if for_tests else shared,
+            shared=_TEST_SETTINGS if for_tests else shared,
             adjust=through_mesh,
             serves_redis=True,
             node_type=forked or NodeProcess,
         ) as local:
             if for_tests:
                 await local.stop()
-                await asyncio.to_thread(_copy_nodes, directory.path, directory.path / _EMPTY)
+                await asyncio.to_thread(
+                    _copy_nodes, directory.path, directory.path / _INITIAL_DATA_DIR
+                )
                 await local.start()
-            yield Wired(local, mesh, no_toxiproxy)
+            yield ProxiedCluster(local, mesh, no_toxiproxy)
 
 
 async def emptied(local: LocalCluster) -> None:
@@ -124,7 +126,7 @@ async def emptied(local: LocalCluster) -> None:
     """
     await asyncio.gather(*(node.kill() for node in local.nodes.values()))
     await local.stop()
-    await asyncio.to_thread(_copy_nodes, local.data_dir / _EMPTY, local.data_dir)
+    await asyncio.to_thread(_copy_nodes, local.data_dir / _INITIAL_DATA_DIR, local.data_dir)
     await local.start()
 
 

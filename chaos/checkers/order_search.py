@@ -55,7 +55,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
         self._initial = initial
         spans = [*map(span, self.calls)]
         self._bounded = sum(until_s < math.inf for _, until_s in spans)
-        self._bounded_bits = (1 << self._bounded) - 1
+        self._returned_calls_mask = (1 << self._bounded) - 1
         # Event n is the invocation of call n, and event n + len(calls) is its return. The last two
         # indexes are the head and tail sentinels of the list.
         times_s = [one[side] for side in (0, 1) for one in spans]
@@ -94,7 +94,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
                 return Found(complete=True, order=self._calls_of([*path, numbers]))
             # Drop the bits below the first unplaced call, which are all set. Few later calls are
             # placed, so the key in `tried` stays small.
-            bounded = (self.placed & self._bounded_bits) >> first
+            bounded = (self.placed & self._returned_calls_mask) >> first
             if (here := (first, bounded, self.placed >> self._bounded, state)) in tried:
                 self.take_back(numbers)
             else:

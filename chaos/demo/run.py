@@ -54,12 +54,12 @@ def _first_steps(demo: Demo) -> Iterator[str]:
             f"get carts ann --node {left[0]} --clocks",
         ]
     yield "\nTry this in a second terminal, in the same directory:"
-    yield from (f"  {step}" for step in _activation())
+    yield from (f"  {step}" for step in _venv_activation())
     yield from (f"  dynamo {step}" for step in steps)
     yield "\n`dynamo demo --help` has all verbs. Ctrl-C stops the demo."
 
 
-def _activation() -> list[str]:
+def _venv_activation() -> list[str]:
     """The shell command that activates this virtual environment, if `dynamo` needs it for PATH."""
     script = Path(sys.prefix, "bin", "activate")
     if shutil.which("dynamo") == str(script.with_name("dynamo")) or not script.exists():

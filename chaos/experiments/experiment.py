@@ -50,7 +50,7 @@ class Experiment(ABC):
         calm_trials: the trials that deliberately have no fault.
         safety: its own rules that are checked in each trial, however busy the machine is.
         expect: functions that derive further findings from the trials.
-        keeps_to_plan: its `perform` does only what its trial plans declare, so it can be simulated.
+        is_simulable: its `perform` does only what its trial plans declare, so it can be simulated.
     """
 
     id: ClassVar[str]
@@ -64,7 +64,7 @@ class Experiment(ABC):
     calm_trials: ClassVar[frozenset[str]] = frozenset()
     safety: ClassVar[Sequence[Callable[[Trial], RuleOutcome]]] = ()
     expect: ClassVar[Sequence[Expectation]] = ()
-    keeps_to_plan: ClassVar[bool] = False
+    is_simulable: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
         if not hasattr(cls, "title"):

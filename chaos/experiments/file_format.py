@@ -46,7 +46,7 @@ pw = 2
 expect = { stale_max = 0, lost_max = 0 }
 """
 
-ON_PROCESSES: Final = ("clock", "kill", "pause")
+PROCESS_VERBS: Final = ("clock", "kill", "pause")
 
 _TABLES_MAX: Final = 20
 
@@ -154,7 +154,7 @@ def checked(tables: Mapping[str, object]) -> ExperimentFile:
         one, other = file.spec(a), file.spec(b)
         is_at_once = a.at_s < b.at_s + b.lasts_s and b.at_s < a.at_s + a.lasts_s
         shared = sorted({*one.nodes} & {*other.nodes})
-        if is_at_once and shared and {one.verb, other.verb} <= {*ON_PROCESSES}:
+        if is_at_once and shared and {one.verb, other.verb} <= {*PROCESS_VERBS}:
             raise SettingError(
                 f"[[faults]] number {first} and {second}: both stop {shared[0]} at the same time;"
                 " give one a later at_s"
@@ -189,7 +189,9 @@ def _converted(cls: type[_Table], table: object, where: str) -> _Table:
     fields = {field.name: field for field in msgspec.structs.fields(cls)}
     for key in table:
         if key not in fields:
-            raise SettingError(f"{where}the key {key!r:.40} is unknown; {_meant(key, cls)}")
+            raise SettingError(
+                f"{where}the key {key!r:.40} is unknown; {_unknown_key_hint(key, cls)}"
+            )
     values = {key: _value(fields[key].type, table[key], where, key) for key in table}
     for name, field in fields.items():
         if field.required and name not in table:
@@ -214,7 +216,7 @@ def _value(kind: Any, value: object, where: str, key: str) -> object:  # noqa: A
         raise SettingError(f"{where}{key} is {shown:.50}, but must be {meta.description}") from None
 
 
-def _meant(key: str, cls: type[Struct]) -> str:
+def _unknown_key_hint(key: str, cls: type[Struct]) -> str:
     known = cls.__struct_fields__
     for other, place in _PLACES.items():
         if key in other.__struct_fields__ and not suspected_name(key, known):

@@ -13,7 +13,7 @@ from chaos.checkers.last_write_wins import lost_updates
 from chaos.checkers.staleness import read_checks, within
 from chaos.checkers.support.messages import listed, stated
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.file_format import ON_PROCESSES, ExperimentFile, Quorum, TimedFault
+from chaos.experiments.file_format import PROCESS_VERBS, ExperimentFile, Quorum, TimedFault
 from chaos.experiments.measuring import TAIL_S, as_the_ring_says
 from chaos.model.faults import Scheduled
 from chaos.model.findings import Findings, RuleOutcome, Table, joined
@@ -34,7 +34,7 @@ _MEASURES: Final = {
     "lost": "acknowledged writes are lost",
 }
 
-_Time = tuple[float, float]
+_StartAndDuration = tuple[float, float]
 
 
 class FromFile(Experiment):
@@ -52,7 +52,7 @@ class FromFile(Experiment):
         "Buckets with siblings lose no acknowledged write, no deleted value comes back, and"
         " replicas converge."
     )
-    keeps_to_plan = True
+    is_simulable = True
     file: ClassVar[ExperimentFile]
     path: ClassVar[str]
     text: ClassVar[str]
@@ -95,10 +95,10 @@ class FromFile(Experiment):
         # This does not use `playing.play`, because that stops only one node at a time.
         plan, locks = stage.plan, defaultdict[str, asyncio.Lock](asyncio.Lock)
 
-        async def step(time: _Time, faults: Sequence[FaultSpec]) -> None:
+        async def step(time: _StartAndDuration, faults: Sequence[FaultSpec]) -> None:
             await asyncio.sleep(time[0])
             own = [each for each in plan.faults if (each.at_s, each.lasts_s) == time]
-            stopped = (node for one in faults if one.verb in ON_PROCESSES for node in one.nodes)
+            stopped = (node for one in faults if one.verb in PROCESS_VERBS for node in one.nodes)
             async with AsyncExitStack() as stack:
                 # The node may still be restarting after an earlier fault.
                 for node in sorted(stopped):
@@ -149,14 +149,14 @@ def _caption(file: ExperimentFile, timed: TimedFault) -> str:
     return f"{after} {timed.lasts_s:g} s, {file.spec(timed).sentence}."
 
 
-def _steps(file: ExperimentFile) -> dict[_Time, list[FaultSpec]]:
+def _steps(file: ExperimentFile) -> dict[_StartAndDuration, list[FaultSpec]]:
     """Group the file's faults by their (start, duration).
 
     The faults of a group end in reverse order. Restarts are slow, so clock faults and kills are
     listed first and end last. Kills are merged into one fault, so that the nodes restart in
     parallel.
     """
-    steps, order = defaultdict[_Time, list[FaultSpec]](list), {"clock": 0, "kill": 1}
+    steps, order = defaultdict[_StartAndDuration, list[FaultSpec]](list), {"clock": 0, "kill": 1}
     for timed in sorted(file.faults, key=lambda timed: order.get(file.spec(timed).verb, 2)):
         fault, step = file.spec(timed), steps[timed.at_s, timed.lasts_s]
         if step and fault.verb == step[-1].verb == "kill":

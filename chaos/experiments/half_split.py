@@ -24,7 +24,7 @@ MODES = (
     Mode(r=1, w=3, sloppy=False),
 )
 
-OF_PRIMARIES = Mode(r=2, w=2, sloppy=True, pr=2, pw=2)
+PRIMARY_QUORUM = Mode(r=2, w=2, sloppy=True, pr=2, pw=2)
 
 
 def halves(
@@ -77,4 +77,4 @@ class HalfSplit(Experiment):
     expect = (as_the_ring_says, stale_by_side)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        return halves(cuts, in_each((*MODES, OF_PRIMARIES), Registers, 21, keys=40))
+        return halves(cuts, in_each((*MODES, PRIMARY_QUORUM), Registers, 21, keys=40))

@@ -100,7 +100,7 @@ _KEY_RATE_HZ: Final = 0.25
 _CALM_S: Final = 1.5
 _FAULT_S: Final = 15.0
 
-_PATIENT: Final = {"heartbeat_interval_s": 0.4, "gossip_interval_s": 0.4}
+_SLOW_HEARTBEATS: Final = {"heartbeat_interval_s": 0.4, "gossip_interval_s": 0.4}
 """Node settings with longer heartbeat and gossip intervals. The nodes then use less CPU, and are
 slower to suspect each other when the machine is busy."""
 
@@ -261,7 +261,7 @@ def _plan(name: str, hardship: Hardship, kind: CutKind, load: Sequence[Flow]) ->
             for side, nodes in hardship.sides.items()
             for node in nodes
         ],
-        node=_PATIENT,
+        node=_SLOW_HEARTBEATS,
         load=load,
         calm_s=_CALM_S if fault else _FAULT_S,
         faults=() if fault is None else (known(fault, _FAULT_S),),

@@ -35,7 +35,7 @@ LOAD: Final = (
 )
 
 ANSWERED: Final = "requests are answered beside a sick node"
-AS_QUICK: Final = "requests are about as quick as beside a dead node"
+LATENCY_RULE: Final = "requests are about as quick as beside a dead node"
 
 
 def no_worse_than_dead(trials: Sequence[Trial]) -> Findings:
@@ -55,7 +55,7 @@ def _compared(protocol: str, mode: Mode, sick: Trial, dead: Trial) -> Findings:
         observed=f"{share}; {speed}.",
         rules=(
             stated(f"{protocol} {ANSWERED}", sick, share, holds=answered >= PERCENT_MIN),
-            stated(f"{protocol} {AS_QUICK}", sick, speed, holds=is_as_quick),
+            stated(f"{protocol} {LATENCY_RULE}", sick, speed, holds=is_as_quick),
         ),
         figures=(
             Figure(f"{protocol} requests answered", answered, "%", trial=sick.name),

@@ -23,7 +23,7 @@ from dynamo.core.typos import suspected_name
 
 DELAY_MS_DEFAULT: Final = 200
 DELAY_MS_MAX: Final = 5000
-OFFSET_S_MAX: Final = 86_400
+CLOCK_OFFSET_S_MAX: Final = 86_400
 
 LOST_REPLY: Final = links.reset_peer(Stream.DOWNSTREAM)
 """The toxic for `lose-replies`. It resets the connection instead of dropping the reply silently, so
@@ -58,8 +58,8 @@ class FaultSpec:
         _require_distinct(self.nodes)
         if not (type(self.delay_ms) is int and 0 <= self.delay_ms <= DELAY_MS_MAX):
             raise SettingError(f"a delay is from 0 to {DELAY_MS_MAX} whole ms; for more, use cut")
-        if not abs(self.offset_s) <= OFFSET_S_MAX:
-            raise SettingError(f"a clock can be wrong by up to {OFFSET_S_MAX} s")
+        if not abs(self.offset_s) <= CLOCK_OFFSET_S_MAX:
+            raise SettingError(f"a clock can be wrong by up to {CLOCK_OFFSET_S_MAX} s")
 
     @classmethod
     def of(
@@ -145,10 +145,10 @@ class FaultSpec:
         self, nodes: Collection[str], clients: Collection[str] = (), kind: CutKind = CutKind.DROP
     ) -> tuple[FaultPlan, ...]:
         """The `FaultPlan`s that together implement this fault. `lose-replies` needs `clients`."""
-        return tuple(VERBS[self.verb].plans(self.among(nodes), _Lab(nodes, clients, kind)))
+        return tuple(VERBS[self.verb].plans(self.among(nodes), _PlanContext(nodes, clients, kind)))
 
 
-class _Lab(NamedTuple):
+class _PlanContext(NamedTuple):
     nodes: Collection[str]
     clients: Collection[str]
     kind: CutKind
@@ -166,7 +166,7 @@ class Verb(NamedTuple):
     example: str
     groups: range
     sentence: Callable[[FaultSpec], str]
-    plans: Callable[[FaultSpec, _Lab], Iterable[FaultPlan]]
+    plans: Callable[[FaultSpec, _PlanContext], Iterable[FaultPlan]]
     extra: str = ""
 
 
@@ -202,11 +202,11 @@ def _say_clock(fault: FaultSpec) -> str:
     return f"the {whose.format(list_nodes(fault.nodes))} {how if fault.offset_s else 'right'}"
 
 
-def _cut(fault: FaultSpec, lab: _Lab) -> Iterable[FaultPlan]:
+def _cut(fault: FaultSpec, lab: _PlanContext) -> Iterable[FaultPlan]:
     yield Cut(ways=fault.ways(lab.nodes), kind=lab.kind, said=fault.sentence)
 
 
-def _delay(fault: FaultSpec, lab: _Lab) -> Iterable[FaultPlan]:
+def _delay(fault: FaultSpec, lab: _PlanContext) -> Iterable[FaultPlan]:
     toxics: dict[Link, list[Toxic]] = {}
     for way in sorted(fault.ways(lab.nodes)):
         for link, stream in way.streams:
@@ -214,7 +214,7 @@ def _delay(fault: FaultSpec, lab: _Lab) -> Iterable[FaultPlan]:
     yield Disturbed(kind="latency", toxics=toxics, said=fault.sentence)
 
 
-def _lose_replies(fault: FaultSpec, lab: _Lab) -> Iterable[FaultPlan]:
+def _lose_replies(fault: FaultSpec, lab: _PlanContext) -> Iterable[FaultPlan]:
     toxics = {Link(client, node): [LOST_REPLY] for client in lab.clients for node in fault.nodes}
     yield Disturbed(kind="reset", toxics=toxics, said=fault.sentence)
 

@@ -109,7 +109,7 @@ def sample_in_words(dots: Sequence[CapDot]) -> str:
     )
 
 
-def figure_of(dot: CapDot, column: Column) -> str:
+def format_cost(dot: CapDot, column: Column) -> str:
     """Format one cost. Lost additions also show their sample size, which differs between rows."""
     has_count = column is COLUMNS[-1] and dot.lost_interval is not None
     return rounded(column.of(dot)) + f" of {dot.additions:,}" * has_count
@@ -125,7 +125,7 @@ def _cell(dot: CapDot | None, column: Column) -> str:
         return NOTHING
     interval = column.interval_of(dot)
     bounds = f" ({floor(interval[0])}-{ceil(interval[1])})" if interval else ""
-    return figure_of(dot, column) + bounds
+    return format_cost(dot, column) + bounds
 
 
 def tables_of(dots: Sequence[CapDot]) -> list[Table]:

@@ -155,7 +155,7 @@ def arguments_of(directory: Path) -> list[str]:
     """
     name, runs = _runs_in(directory)
     run = read_run(runs[0])
-    command, kept = run.command, files.copy_in(runs[0], run.experiment)
+    command, kept = run.command, files.saved_copy_path(runs[0], run.experiment)
     try:
         words = shlex.split(command)
         typed = words[words.index("chaos") + 1 :]
@@ -182,7 +182,7 @@ def report(directory: Path, console: Console) -> Verdict:
 
 def _report_again(directory: Path, console: Console) -> Judgement:
     recording = load(directory)
-    kept = files.copy_in(directory, name := recording.run.experiment)
+    kept = files.saved_copy_path(directory, name := recording.run.experiment)
     [experiment] = [files.read_experiment(kept)] if kept.exists() else named(name)
     try:
         return _report(experiment, recording, directory, console)

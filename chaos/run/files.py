@@ -33,12 +33,12 @@ def is_path(name: str) -> bool:
     return "." in name or "/" in name
 
 
-def named_or_read(name: str) -> Sequence[Experiment]:
+def resolve_experiments(name: str) -> Sequence[Experiment]:
     """The experiments that a name or a path stands for."""
     return [read_experiment(Path(name))] if is_path(name) else named(name)
 
 
-def copy_in(directory: Path, name: str) -> Path:
+def saved_copy_path(directory: Path, name: str) -> Path:
     """The path at which a run's directory keeps its copy of the experiment file."""
     return directory / f"{name}.toml"
 
@@ -46,4 +46,4 @@ def copy_in(directory: Path, name: str) -> Path:
 def keep(experiment: Experiment, directory: Path) -> None:
     """Save a user's experiment file with its run, so `report` and `replay` need no original."""
     if isinstance(experiment, FromFile):
-        write(copy_in(directory, experiment.name), experiment.text.encode())
+        write(saved_copy_path(directory, experiment.name), experiment.text.encode())

@@ -29,7 +29,7 @@ def require_possible(order: Order) -> None:
         raise SettingError(f"Redis clients need redis-py: {command_for_extra('chaos')}")
     has_script = type(order.experiment).perform is not Experiment.perform
     lacking = (
-        "real nodes for its script" if has_script and not order.experiment.keeps_to_plan else ""
+        "real nodes for its script" if has_script and not order.experiment.is_simulable else ""
     )
     if lacking := next(filter(None, [lacking, *map(simulated.lacking, order.plans())]), ""):
         raise SettingError(

@@ -14,7 +14,7 @@ from chaos.errors import SettingError
 from chaos.model.verbs import FaultSpec
 from chaos.simulation.requests import SeenRequest
 
-SEEDS_PER_WORLD: Final = 20
+SEEDS_PER_BASELINE: Final = 20
 """How many consecutive seeds use the same simulation seed. They differ only in their faults, and
 share the network's timing, the test's randomness, and one baseline run without faults."""
 
@@ -51,8 +51,8 @@ class Case:
 
     @property
     def world(self) -> int:
-        """The seed of the simulated cluster, which `SEEDS_PER_WORLD` cases share."""
-        return self.seed // SEEDS_PER_WORLD
+        """The seed of the simulated cluster, which `SEEDS_PER_BASELINE` cases share."""
+        return self.seed // SEEDS_PER_BASELINE
 
     def __str__(self) -> str:
         return f"{self.seed}: {'; '.join(map(str, self.faults))}".rstrip()
@@ -97,7 +97,7 @@ class Run:
     Attributes:
         requests: all requests of the test, in the order in which they were sent.
         work: the requests that were sent inside `under_faults`; `TimedFault.at` counts these.
-        works_s: for each call of `under_faults`, when its coroutines began and ended.
+        work_intervals_s: for each call of `under_faults`, when its coroutines began and ended.
         recoveries: for each recovery from faults, when it ended and how many hints were delivered.
         error: what the test raised.
         place: the error's type and the application's lines in its traceback. Two runs with equal
@@ -110,7 +110,7 @@ class Run:
     ended_s: float
     requests: Sequence[SeenRequest]
     work: Sequence[SeenRequest]
-    works_s: Sequence[tuple[float, float]]
+    work_intervals_s: Sequence[tuple[float, float]]
     spans: Sequence[Span]
     recoveries: Sequence[tuple[float, int]]
     error: BaseException | None

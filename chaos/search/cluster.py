@@ -7,12 +7,12 @@ from collections.abc import Awaitable, Coroutine, Generator, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, NoReturn
 
-from chaos.breakable.in_force import STOPS
+from chaos.breakable.active_faults import STOP_VERBS
 from chaos.errors import SettingError
 from chaos.model.calls import FaultCalls
 from chaos.model.verbs import VERBS, FaultSpec, parse_groups
 from chaos.search.cases import Span, TimedFault
-from chaos.search.control import WorldControl
+from chaos.search.control import SimulatedFaultControl
 from chaos.simulation import front_ends
 from chaos.simulation.application import Application
 from chaos.simulation.requests import RequestLog, SeenRequest
@@ -24,7 +24,7 @@ from dynamo.credentials import NO_LOGIN
 class SimulatedFault:
     """An active fault. `await` waits until the nodes have noticed it; `async with` also ends it."""
 
-    def __init__(self, control: WorldControl, spec: FaultSpec) -> None:
+    def __init__(self, control: SimulatedFaultControl, spec: FaultSpec) -> None:
         self._control = control
         self._span = control.begin(spec)
         self._noticed = asyncio.create_task(control.noticed())
@@ -51,16 +51,16 @@ class Injector:
 
     Attributes:
         work: the requests that were sent inside `under_faults`.
-        works_s: for each call of `under_faults`, when its coroutines began and ended.
+        work_intervals_s: for each call of `under_faults`, when its coroutines began and ended.
     """
 
     def __init__(
-        self, control: WorldControl, log: RequestLog, faults: Sequence[TimedFault]
+        self, control: SimulatedFaultControl, log: RequestLog, faults: Sequence[TimedFault]
     ) -> None:
         self.work: list[SeenRequest] = []
-        self.works_s: list[tuple[float, float]] = []
+        self.work_intervals_s: list[tuple[float, float]] = []
         self._control, self._log = control, log
-        self._to_come = list(faults)
+        self._pending_faults = list(faults)
         self._timers: list[asyncio.TimerHandle] = []
         self._changes: set[asyncio.Task[None]] = set()
         self._is_running = False
@@ -74,18 +74,18 @@ class Injector:
         try:
             if early := self._begin_due():
                 await self._control.noticed()
-            results = await self._watched(work, early)
+            results = await self._await_work(work, early)
             await self._control.recovered()
             return results
         finally:
             self._is_running = False
 
-    async def _watched(
+    async def _await_work(
         self, work: Sequence[Awaitable[Any]], early: Sequence[tuple[TimedFault, Span]]
     ) -> list[Any]:
         __tracebackhide__ = True
         began_s = self._log.now_s()
-        self.works_s.append((began_s, math.inf))
+        self.work_intervals_s.append((began_s, math.inf))
         self._end_later(early)
         self._log.on_sent = self._on_sent
         # A single coroutine runs in the test's own task, so that a traceback shows where it hangs.
@@ -99,7 +99,7 @@ class Injector:
             raise
         finally:
             self._log.on_sent = lambda request: None
-            self.works_s[-1] = (began_s, self._log.now_s())
+            self.work_intervals_s[-1] = (began_s, self._log.now_s())
             for task in tasks:
                 task.cancel()
             while self._timers:
@@ -112,8 +112,8 @@ class Injector:
             self._follow()
 
     def _begin_due(self) -> list[tuple[TimedFault, Span]]:
-        due = [fault for fault in self._to_come if fault.at <= len(self.work)]
-        self._to_come = [fault for fault in self._to_come if fault not in due]
+        due = [fault for fault in self._pending_faults if fault.at <= len(self.work)]
+        self._pending_faults = [fault for fault in self._pending_faults if fault not in due]
         return [(fault, self._control.begin(fault.spec)) for fault in due]
 
     def _end_later(self, begun: Sequence[tuple[TimedFault, Span]]) -> None:
@@ -138,7 +138,7 @@ class SimulatedCluster(FaultCalls[SimulatedFault]):
     """
 
     def __init__(
-        self, world: World, app: Application, control: WorldControl, injector: Injector
+        self, world: World, app: Application, control: SimulatedFaultControl, injector: Injector
     ) -> None:
         self.nodes: list[str] = list(world.names)
         self._app, self._control, self._injector = app, control, injector
@@ -216,7 +216,7 @@ class SimulatedCluster(FaultCalls[SimulatedFault]):
 
     def start(self, nodes: str = "") -> Awaitable[None]:
         """Restart or resume these nodes, or all."""
-        self._control.faults.end(STOPS, self._named(nodes) if nodes else None)
+        self._control.faults.end(STOP_VERBS, self._named(nodes) if nodes else None)
         return asyncio.create_task(self._control.repaired())
 
     def recover(self) -> Awaitable[None]:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
 from typing import Final
 
-from chaos.breakable.in_force import CUTS, InForce
+from chaos.breakable.active_faults import CUTS, ActiveFaults
 from chaos.breakable.situation import ShownNode, Situation
 from chaos.errors import ClusterError
 from chaos.model import links
@@ -14,14 +14,14 @@ from chaos.model.links import CutKind
 from chaos.model.verbs import VERBS, FaultSpec
 from chaos.search.cases import Span
 from chaos.simulation.application import CLIENT
-from chaos.simulation.faults import WorldFaults
+from chaos.simulation.faults import FaultApplier
 from chaos.simulation.world import World, until
 
-_FOLLOWS_S_MAX: Final = 120.0
+_SETTLE_S_MAX: Final = 120.0
 _LOOK_S: Final = 0.1
 
 
-class WorldControl:
+class SimulatedFaultControl:
     """The faults of a simulated cluster. Change `faults`, then call `follow` to apply them.
 
     Attributes:
@@ -31,11 +31,11 @@ class WorldControl:
     """
 
     def __init__(self, world: World) -> None:
-        self.faults = InForce()
+        self.faults = ActiveFaults()
         self.spans: list[Span] = []
         self.recoveries: list[tuple[float, int]] = []
         self._world = world
-        self._breaker = WorldFaults(world)
+        self._breaker = FaultApplier(world)
         self._held: dict[object, AsyncExitStack] = {}
         self._lock = asyncio.Lock()
         self._delivered = 0
@@ -63,13 +63,13 @@ class WorldControl:
                 await self._held.pop(key).aclose()
 
     def _plans(self) -> Iterator[tuple[object, FaultPlan]]:
-        if ways := frozenset(self.faults.on_ways(*CUTS)):
+        if ways := frozenset(self.faults.faults_by_direction(*CUTS)):
             yield ways, Cut(ways=ways, kind=CutKind.DROP, said="cuts")
-        for way, spec in sorted(self.faults.on_ways("delay").items()):
+        for way, spec in sorted(self.faults.faults_by_direction("delay").items()):
             toxics = {link: [links.latency(stream, spec.delay_ms)] for link, stream in way.streams}
             yield (way, spec.delay_ms), Disturbed(kind="latency", toxics=toxics, said=str(way))
         for verb in ("lose-replies", "clock", "pause", "kill"):
-            for node, spec in sorted(self.faults.on_nodes(verb).items()):
+            for node, spec in sorted(self.faults.faults_by_node(verb).items()):
                 alone = FaultSpec(verb, ((node,),), offset_s=spec.offset_s)
                 yield alone, alone.plans(self._world.names, [CLIENT])[0]
 
@@ -89,12 +89,12 @@ class WorldControl:
         self.faults.end(VERBS)
         await self.repaired()
         await self._until(lambda: not world.unwell(), "the nodes do not agree on the cluster")
-        await self._until(self._know_the_time, "the nodes do not agree on the time")
-        deadline_s = world.loop.time() + _FOLLOWS_S_MAX
+        await self._until(self._are_clocks_synchronised, "the nodes do not agree on the time")
+        deadline_s = world.loop.time() + _SETTLE_S_MAX
         while not await self._are_replicas_equal():
             if world.loop.time() > deadline_s:
                 raise ClusterError(
-                    f"replicas still differ {_FOLLOWS_S_MAX:g} s after the last fault;"
+                    f"replicas still differ {_SETTLE_S_MAX:g} s after the last fault;"
                     " does a task of the application go on writing?"
                 )
             await asyncio.sleep(_LOOK_S)
@@ -104,17 +104,17 @@ class WorldControl:
 
     async def _until(self, condition: Callable[[], bool], otherwise: str) -> None:
         try:
-            await until(condition, within_s=_FOLLOWS_S_MAX, every_s=_LOOK_S)
+            await until(condition, within_s=_SETTLE_S_MAX, every_s=_LOOK_S)
         except TimeoutError:
-            raise ClusterError(f"after {_FOLLOWS_S_MAX:g} s, {otherwise}") from None
+            raise ClusterError(f"after {_SETTLE_S_MAX:g} s, {otherwise}") from None
 
     def _situation(self) -> Situation:
-        stopped = {*self.faults.on_nodes("kill", "pause")}
+        stopped = {*self.faults.faults_by_node("kill", "pause")}
         states = ("serving", "stopped")
-        delays = self.faults.on_ways("delay").items()
+        delays = self.faults.faults_by_direction("delay").items()
         return Situation(
             nodes={name: ShownNode("", states[name in stopped]) for name in self._world.names},
-            cuts=[(way.source, way.target) for way in self.faults.on_ways(*CUTS)],
+            cuts=[(way.source, way.target) for way in self.faults.faults_by_direction(*CUTS)],
             delays=[(way.source, way.target, spec.delay_ms) for way, spec in delays],
         )
 
@@ -128,7 +128,7 @@ class WorldControl:
             if other != node
         )
 
-    def _know_the_time(self) -> bool:
+    def _are_clocks_synchronised(self) -> bool:
         return not any(node.time.why_unsynchronised for node in self._world.running())
 
     def _are_hints_delivered(self) -> bool:
@@ -142,6 +142,6 @@ class WorldControl:
     async def _are_replicas_equal(self) -> bool:
         report = await self._world.call(
             self._world.names[0],
-            lambda node: node.divergence.report(keys_max=0, timeout_s=_FOLLOWS_S_MAX),
+            lambda node: node.divergence.report(keys_max=0, timeout_s=_SETTLE_S_MAX),
         )
         return report.equal

@@ -8,7 +8,7 @@ from chaos.model.verbs import FaultSpec, Group
 from chaos.search.cases import DURATIONS_S, Case, TimedFault
 from chaos.simulation.requests import SeenRequest
 
-_BEFORE_WORK_SHARE: Final = 0.2
+_EARLY_FAULT_FRACTION: Final = 0.2
 _BRIEF_SHARE: Final = 0.15
 """The fraction of faults that last only for the next few requests; the others outlast timeouts and
 failure detection. For `lose-replies` it is the fraction of long faults."""
@@ -17,14 +17,14 @@ _LONG_S: Final = (2.0, 2.0, 3.0, 5.0, 5.0, 8.0, 15.0)
 _SPLIT_S: Final = (5.0, 5.0, 8.0)
 """The durations of a long split. Both sides make progress only after the nodes have noticed it."""
 
-_ALL_S_MAX: Final = 8.0
+_TOTAL_FAULT_S_MAX: Final = 8.0
 """Once the faults of a seed last this long in total, further faults are brief, because simulating
 virtual time costs CPU."""
 
-_OFFSETS_S: Final = (-300, -30, -5, 5, 30, 300)
+_CLOCK_OFFSETS_S: Final = (-300, -30, -5, 5, 30, 300)
 
 
-class _Aim(NamedTuple):
+class _TargetRequest(NamedTuple):
     """The request that a fault should hit: the `node` it was sent to, and its key's `primaries`.
 
     `nodes` is the whole cluster, and `asked` has the nodes that received any request.
@@ -53,7 +53,7 @@ class _Aim(NamedTuple):
         return FaultSpec("split", tuple(sorted(sides, key=len)))
 
 
-def _separate_clients(aim: _Aim) -> FaultSpec:
+def _separate_clients(aim: _TargetRequest) -> FaultSpec:
     """A split into about equal halves, which separates two nodes that clients send to."""
     other = aim.rng.choice([node for node in aim.asked if node != aim.node] or aim.but(aim.node))
     rest = aim.but(aim.node, other)
@@ -64,29 +64,29 @@ def _separate_clients(aim: _Aim) -> FaultSpec:
     return aim.split(max(sides, key=lambda side: 0 < len({*side} & {*aim.primaries}) < 3))
 
 
-def _cut_primaries_off(aim: _Aim) -> FaultSpec:
+def _cut_primaries_off(aim: _TargetRequest) -> FaultSpec:
     return aim.split([node for node in aim.primaries if node != aim.node] or aim.but(aim.node))
 
 
-def _isolate(aim: _Aim) -> FaultSpec:
+def _isolate(aim: _TargetRequest) -> FaultSpec:
     return aim.split([aim.rng.choice([aim.node, *aim.primaries])])
 
 
-def _cut_one_way(aim: _Aim) -> FaultSpec:
+def _cut_one_way(aim: _TargetRequest) -> FaultSpec:
     groups = [(aim.node,), aim.group({*aim.primaries} - {aim.node} or aim.but(aim.node))]
     aim.rng.shuffle(groups)
     return FaultSpec("cut", tuple(groups), one_way=True)
 
 
-def _delay(aim: _Aim) -> FaultSpec:
+def _delay(aim: _TargetRequest) -> FaultSpec:
     return FaultSpec("delay", (aim.victims()[:1],), delay_ms=aim.rng.choice((50, 200, 1000)))
 
 
-def _clock(aim: _Aim) -> FaultSpec:
-    return FaultSpec("clock", (aim.victims()[:1],), offset_s=aim.rng.choice(_OFFSETS_S))
+def _clock(aim: _TargetRequest) -> FaultSpec:
+    return FaultSpec("clock", (aim.victims()[:1],), offset_s=aim.rng.choice(_CLOCK_OFFSETS_S))
 
 
-_KINDS: Final[Sequence[tuple[str, int, Callable[[_Aim], FaultSpec]]]] = (
+_KINDS: Final[Sequence[tuple[str, int, Callable[[_TargetRequest], FaultSpec]]]] = (
     ("split", 12, _separate_clients),
     ("split", 3, _cut_primaries_off),
     ("split", 1, _isolate),
@@ -114,14 +114,14 @@ def draw(
         is_of_reply = verb == "lose-replies"
         writes = [at for at, request in enumerate(work) if request.is_write and is_of_reply]
         at = rng.choice(writes or range(len(work)))
-        spec = aimed(_Aim(rng, nodes, asked, work[at].node, work[at].primaries or nodes))
-        is_spent = sum(fault.lasts_s for fault in faults) >= _ALL_S_MAX
+        spec = aimed(_TargetRequest(rng, nodes, asked, work[at].node, work[at].primaries or nodes))
+        is_spent = sum(fault.lasts_s for fault in faults) >= _TOTAL_FAULT_S_MAX
         if is_spent or rng.random() < (1 - _BRIEF_SHARE if is_of_reply else _BRIEF_SHARE):
             last = work[min(at + rng.randint(0, 2), len(work) - 1)]
             needed_s = (last.ended_s or last.sent_s) - work[at].sent_s
             lasts_s = next((one for one in DURATIONS_S if one > needed_s), DURATIONS_S[-1])
         else:
             lasts_s = rng.choice(_SPLIT_S if verb == "split" else _LONG_S)
-        is_before = not is_of_reply and rng.random() < _BEFORE_WORK_SHARE
+        is_before = not is_of_reply and rng.random() < _EARLY_FAULT_FRACTION
         faults.append(TimedFault(spec, 0 if is_before else at + 1, lasts_s))
     return Case(seed, tuple(sorted(faults, key=lambda fault: fault.at)))

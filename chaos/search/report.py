@@ -11,7 +11,7 @@ from chaos.simulation.requests import SeenRequest
 from dynamo.core.reports.wording import list_nodes, pluralize
 
 _WIDTH: Final = 96
-_MET_AT_EACH_END: Final = 5
+_AFFECTED_ROWS_PER_END: Final = 5
 _ALL_SHOWN_MAX: Final = 14
 _KEYS_MAX: Final = 3
 
@@ -75,13 +75,13 @@ def _headline(finding: Finding, tally: Tally, is_known: bool) -> str:
 def _fault_lines(run: Run) -> Iterator[str]:
     spans = list(run.spans)
     for fault in run.case.faults:
-        span = next((span for span in spans if _is_of(span, fault)), None)
+        span = next((span for span in spans if _is_span_of_fault(span, fault)), None)
         met = [request for request in run.requests if span and span.meets(request)]
         if span:
             spans.remove(span)
         begins = f"at request {fault.at}" if fault.at else "before the work"
         ends = f"lasts {_seconds(fault.lasts_s)}"
-        if span and any(end_s <= span.until_s for _, end_s in run.works_s[-1:]):
+        if span and any(end_s <= span.until_s for _, end_s in run.work_intervals_s[-1:]):
             ends = "lasts until the work ends"
         elif not fault.at:
             ends = f"ends {_seconds(fault.lasts_s)} into it"
@@ -93,7 +93,7 @@ def _fault_lines(run: Run) -> Iterator[str]:
         yield f"    This begins {begins} and {ends}. {meets}."
 
 
-def _is_of(span: Span, fault: TimedFault) -> bool:
+def _is_span_of_fault(span: Span, fault: TimedFault) -> bool:
     own = fault.spec
     return (span.spec.verb, span.spec.groups[: len(own.groups)]) == (own.verb, own.groups)
 
@@ -140,8 +140,8 @@ def _event_rows(run: Run) -> Iterator[_Row]:
         yield _Row(span.from_s, 0, f"FAULT {span.spec.sentence}")
         if span.until_s < run.ended_s:
             yield _Row(span.until_s, 0, f"ENDS  {span.spec}")
-    if any(fault.at == 0 for fault in run.case.faults) and run.works_s:
-        yield _Row(run.works_s[0][0], 0, "WORK  begins, once the nodes have noticed")
+    if any(fault.at == 0 for fault in run.case.faults) and run.work_intervals_s:
+        yield _Row(run.work_intervals_s[0][0], 0, "WORK  begins, once the nodes have noticed")
     for at_s, hints in run.recoveries if run.spans else ():
         delivered = f"{pluralize(hints, 'hint was', 'hints were')} delivered, and " * bool(hints)
         yield _Row(at_s, 0, f"WHOLE {delivered}all replicas are equal")
@@ -156,7 +156,7 @@ def _request_rows(run: Run) -> Iterator[_Row]:
     """
     requests = run.requests
     met = [at for at, one in enumerate(requests) if any(span.meets(one) for span in run.spans)]
-    shown = {*met[:_MET_AT_EACH_END], *met[-_MET_AT_EACH_END:], len(requests) - 1}
+    shown = {*met[:_AFFECTED_ROWS_PER_END], *met[-_AFFECTED_ROWS_PER_END:], len(requests) - 1}
     if met and len(requests) > _ALL_SHOWN_MAX:
         shown |= {met[0] - 1, met[-1] + 1, met[-1] + 2}
     else:
@@ -189,13 +189,16 @@ def _advice(finding: Finding) -> str:
     run = finding.run
     if not finding.repeats:
         return f"Two runs with the same faults differed, so a replay may too. {WHY_RUNS_DIFFER}"
-    has_worked = len(run.works_s) > len(run.recoveries) and run.works_s[-1][1] < run.ended_s
+    has_worked = (
+        len(run.work_intervals_s) > len(run.recoveries)
+        and run.work_intervals_s[-1][1] < run.ended_s
+    )
     if has_worked and run.place[0] in ("Hang", "ClusterError"):
         return (
             "The work had ended, and the nodes had not recovered. Unless a task of the application"
             " goes on writing or timeout_s is too short, that is a bug of the store."
         )
-    is_in_work = bool(run.works_s) and run.works_s[-1][1] > run.ended_s - 1
+    is_in_work = bool(run.work_intervals_s) and run.work_intervals_s[-1][1] > run.ended_s - 1
     has_failed = any(not request.is_answered for request in run.met[-3:])
     if is_in_work and has_failed and run.place[0] not in ("AssertionError", "Failed", "Hang"):
         return (

@@ -16,7 +16,7 @@ import dynamo
 from chaos.errors import SettingError
 from chaos.search.cases import Case, Run
 from chaos.search.cluster import Injector, SimulatedCluster
-from chaos.search.control import WorldControl
+from chaos.search.control import SimulatedFaultControl
 from chaos.simulation.ambient import replaced
 from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients
@@ -32,7 +32,7 @@ _PARTITIONS: Final = 64
 """The same partition count as in `dynamo_cluster`, so that a key has the same primaries in both."""
 
 _DIGEST_CHARS: Final = 8
-_SPARE_S: Final = 120.0
+_TIMEOUT_MARGIN_S: Final = 120.0
 """Virtual time allowed beyond the test's timeout: for the nodes to start, and for a test that is
 slow to react to its cancellation."""
 
@@ -64,7 +64,7 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
     interruptions: list[BaseException] = []
     options = unhurried(Options(nodes=nodes, seeds=nodes, partitions=_PARTITIONS))
 
-    def on_unheard(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    def on_loop_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
         if error is None or isinstance(error, Exception | asyncio.CancelledError):
             loop.default_exception_handler(context)  # only logs, as in any other test
@@ -73,7 +73,7 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
 
     async def main(loop: VirtualLoop) -> Run:
         loops.append(loop)
-        loop.set_exception_handler(on_unheard)
+        loop.set_exception_handler(on_loop_exception)
         world = World(loop, case.world, options)
         serve_clients(world)
         await world.start_all()
@@ -81,7 +81,7 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
 
     try:
         with _nodes_silent():
-            run = simulate(main, limit_s=timeout_s + _SPARE_S)
+            run = simulate(main, limit_s=timeout_s + _TIMEOUT_MARGIN_S)
     except (Escaped, SimulationStuck) as error:
         if escapes := loops[0].seal.escapes:
             raise SettingError(_why_not_simulated(escapes[0])) from None
@@ -97,14 +97,14 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
 async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run:
     __tracebackhide__ = True
     began_s, error = world.loop.time(), None
-    log, control = RequestLog(world), WorldControl(world)
+    log, control = RequestLog(world), SimulatedFaultControl(world)
     injector = Injector(control, log, case.faults)
     with application(world) as app:
         app.watch = log.watch
         limit = asyncio.timeout(timeout_s)
         try:
             async with limit:
-                with _unheard_errors_raised(world):
+                with _raise_unretrieved_errors(world):
                     await test(cluster := SimulatedCluster(world, app, control, injector))
                 cluster.require_awaited()
         except (KeyboardInterrupt, SystemExit, GeneratorExit):
@@ -122,17 +122,17 @@ async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run
             # originals.
             requests=sorted(map(replace, log.requests), key=lambda request: request.sent_s),
             work=[*map(replace, injector.work)],
-            works_s=injector.works_s,
+            work_intervals_s=injector.work_intervals_s,
             spans=[*map(replace, control.spans)],
             recoveries=control.recoveries,
             error=error,
-            place=_place_of(error) if error else (),
+            place=_failure_signature(error) if error else (),
             digest=world.trace.digest()[:_DIGEST_CHARS],
         )
 
 
 @contextmanager
-def _unheard_errors_raised(world: World) -> Iterator[None]:
+def _raise_unretrieved_errors(world: World) -> Iterator[None]:
     """After the block, raise any unretrieved exception of an application's task or callback.
 
     asyncio would only log the exception, and the log of a passing run is not shown.
@@ -148,33 +148,33 @@ def _unheard_errors_raised(world: World) -> Iterator[None]:
             tasks.append(task)
         return task
 
-    def on_unheard(context: dict[str, Any]) -> None:
+    def on_loop_exception(context: dict[str, Any]) -> None:
         errors.append(context.get("exception"))
         report(context)
 
     with (
         replaced(loop, "create_task", create_task),
-        replaced(loop, "call_exception_handler", on_unheard),
+        replaced(loop, "call_exception_handler", on_loop_exception),
     ):
         yield
     errors += [task.exception() for task in tasks if task._log_traceback]
     for error in errors:
         # Ignore errors whose traceback has only library code.
-        if error is not None and _place_of(error)[1:]:
+        if error is not None and _failure_signature(error)[1:]:
             error.add_note("This ended a task or callback, and nobody retrieved it.")
             raise error
 
 
-def _place_of(error: BaseException) -> tuple[str, ...]:
+def _failure_signature(error: BaseException) -> tuple[str, ...]:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     frames = traceback.StackSummary.extract(
         traceback.walk_tb(error.__traceback__), lookup_lines=False
     )
-    return type(error).__name__, *_own_lines(frames)
+    return type(error).__name__, *_application_lines(frames)
 
 
-def _own_lines(frames: Iterable[traceback.FrameSummary]) -> list[str]:
+def _application_lines(frames: Iterable[traceback.FrameSummary]) -> list[str]:
     """`file:line` of each frame that belongs to the application or its test, and not a library."""
     return [
         f"{Path(frame.filename).name}:{frame.lineno}"
@@ -190,7 +190,7 @@ def is_installed(file: str) -> bool:
 
 def _why_not_simulated(escape: Escaped) -> str:
     inside = takewhile(lambda frame: frame.name != simulate.__name__, reversed(escape.stack))
-    who = next(iter(_own_lines(inside)), "the test")
+    who = next(iter(_application_lines(inside)), "the test")
     return (
         f"{who} needs {_ESCAPES.get(escape.what, escape.what)}, which the simulation does not have;"
         " use the fixture dynamo_cluster, whose nodes are real processes."

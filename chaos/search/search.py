@@ -15,7 +15,7 @@ _TRIES_PER_SEED: Final = 3
 """The search tries up to this many times the requested number of seeds, because a seed whose faults
 affected no request does not count."""
 
-_FAULTS_COST_S_MAX: Final = 120.0
+_FAULTS_EXTRA_TIME_S: Final = 120.0
 """The timeout of a run with faults is at most this plus three times the fault-free run's time."""
 
 
@@ -92,7 +92,7 @@ class Search:
         """Run a case. Its fault-free baseline runs first, which also warms caches and imports."""
         calm, timeout_s = self.calm(case.seed), self._settings.timeout_s
         if case.faults:
-            timeout_s = min(timeout_s, 3 * (calm.ended_s - calm.began_s) + _FAULTS_COST_S_MAX)
+            timeout_s = min(timeout_s, 3 * (calm.ended_s - calm.began_s) + _FAULTS_EXTRA_TIME_S)
         return self._run_within(case, math.ceil(timeout_s))
 
     def first_failure(self) -> Run | None:
@@ -141,7 +141,7 @@ class Search:
             lasts_s = 2 * (calm.ended_s - calm.began_s + DURATIONS_S[-1])
             faults = tuple(replace(fault, at=0, lasts_s=lasts_s) for fault in case.faults)
             if fails_alike(whole := replace(case, faults=faults)):
-                ended_s = runs[whole].works_s[-1][1]
+                ended_s = runs[whole].work_intervals_s[-1][1]
                 throughout = all(span.until_s >= ended_s for span in runs[whole].spans)
         last = self.run(case)
         repeats = (last.digest, last.place) == (runs[case].digest, failed.place)
@@ -154,7 +154,7 @@ class Search:
 
 
 def _require_work(calm: Run) -> None:
-    if not calm.works_s:
+    if not calm.work_intervals_s:
         raise SettingError(
             "the test never awaits dynamo_simulation.under_faults(...), so no fault can be drawn;"
             " pass it the work that should meet faults"

@@ -21,7 +21,7 @@ def shrink(case: Case, fails: Callable[[Case], bool]) -> Case:
         return known[faults]
 
     faults = case.faults
-    for simpler in (_fewer, _with_fewer_nodes):
+    for simpler in (_with_fewer_faults, _with_fewer_nodes):
         while (found := next(filter(holds, simpler(faults)), None)) is not None:
             faults = found
     for index in range(len(faults)):
@@ -34,7 +34,7 @@ def shrink(case: Case, fails: Callable[[Case], bool]) -> Case:
     return replace(case, faults=faults)
 
 
-def _fewer(faults: Faults) -> Iterator[Faults]:
+def _with_fewer_faults(faults: Faults) -> Iterator[Faults]:
     if len(faults) < 2:
         return
     yield from combinations(faults, 1)

@@ -26,7 +26,7 @@ _UPTIME_S: Final = 1000.0
 _in_force = threading.local()
 
 
-def _stand_in(
+def _replacement(
     original: Callable[..., Any], simulated: Callable[..., object]
 ) -> Callable[..., object]:
     """A function that calls `simulated` during a simulation, and `original` otherwise.
@@ -50,16 +50,20 @@ _SIMULATED: Final[dict[Any, Callable[..., object]]] = {
     **{getattr(time, f"{name}_ns"): lambda: int(_now_s() * 1e9) for name in _CLOCKS},
     os.urandom: lambda size: _in_force.rng.randbytes(size),
 }
-_STAND_INS: Final = {id(real): _stand_in(real, ours) for real, ours in _SIMULATED.items()}
+_REPLACEMENTS: Final = {id(real): _replacement(real, ours) for real, ours in _SIMULATED.items()}
 
 # (owner, name, value) of the functions that replace the raising guards of `seal.py`. The functions
 # of `random` are the originals, since `ambient` seeds their shared generator.
-_UNSEALED: Final[list[tuple[object, str, object]]] = [
+_UNGUARDED_FUNCTIONS: Final[list[tuple[object, str, object]]] = [
     *((time, name, getattr(time, name)) for name in ("time", "time_ns")),
     *((random, name, getattr(random, name)) for name in random.__all__),
-    *((time, real.__name__, _STAND_INS[id(real)]) for real in _SIMULATED if real is not os.urandom),
-    (os, "urandom", _STAND_INS[id(os.urandom)]),
-    (random, "_urandom", _STAND_INS[id(os.urandom)]),
+    *(
+        (time, real.__name__, _REPLACEMENTS[id(real)])
+        for real in _SIMULATED
+        if real is not os.urandom
+    ),
+    (os, "urandom", _REPLACEMENTS[id(os.urandom)]),
+    (random, "_urandom", _REPLACEMENTS[id(os.urandom)]),
 ]
 _SEED: Final = random.Random.seed
 
@@ -90,7 +94,7 @@ def ambient(world: World) -> Iterator[None]:
         _SEED(generator, rng.getrandbits(64) if a is None else a, version)
 
     with ExitStack() as undo:
-        for owner, name, value in (*_UNSEALED, *_imported_by_name(len(sys.modules))):
+        for owner, name, value in (*_UNGUARDED_FUNCTIONS, *_imported_by_name(len(sys.modules))):
             undo.enter_context(replaced(owner, name, value))
         undo.enter_context(replaced(random.Random, "seed", seed))
         undo.enter_context(replaced(_in_force, "loop", world.loop))
@@ -107,9 +111,9 @@ def ambient(world: World) -> Iterator[None]:
 @lru_cache(1)
 def _imported_by_name(_modules_count: int) -> list[tuple[object, str, object]]:
     return [
-        (module, name, _STAND_INS[id(value)])
+        (module, name, _REPLACEMENTS[id(value)])
         for module_name, module in list(sys.modules.items())
         if type(module) is type(sys) and not module_name.startswith(_TEST_RUNNERS)
         for name, value in vars(module).items()
-        if id(value) in _STAND_INS
+        if id(value) in _REPLACEMENTS
     ]

@@ -36,7 +36,7 @@ CLIENT: Final = "client"
 """The name of the simulated host on which application code runs by default."""
 
 _LOOPBACK: Final = "127.0.0.1"
-_OWN_NAMES: Final = frozenset({_LOOPBACK, "localhost", "::1", "0.0.0.0", "::", "", None})
+_LOCAL_HOST_NAMES: Final = frozenset({_LOOPBACK, "localhost", "::1", "0.0.0.0", "::", "", None})
 _SOCKET_IO: Final = ("connect", "connect_ex", "accept", "sendto")
 _NEW_SOCKET: Final = socket.socket.__init__
 
@@ -98,7 +98,7 @@ class Application:
             host, port = self._addresses.get(sock, ("an open socket", 0))
             sock.close()
         port, tap = int(port), None
-        if host in _OWN_NAMES and port in self._servers and not ssl:
+        if host in _LOCAL_HOST_NAMES and port in self._servers and not ssl:
             address = Address(self._servers[port].name, port)
         elif host is not None and host in self._world.machines and not ssl:
             address = Address(host, port)
@@ -144,7 +144,7 @@ class Application:
         self, host: str | bytes | None, port: int | str | None, **_: object
     ) -> list[tuple[Any, ...]]:
         name = host.decode() if isinstance(host, bytes) else host
-        address = (_LOOPBACK if name in _OWN_NAMES else name, int(port or 0))
+        address = (_LOOPBACK if name in _LOCAL_HOST_NAMES else name, int(port or 0))
         return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", address)]
 
     async def sock_connect(self, sock: socket.socket, address: tuple[Any, ...]) -> None:

@@ -20,7 +20,7 @@ from chaos.simulation.world import Machine, World
 from dynamo.core.ids import NodeId
 
 
-class WorldFaults:
+class FaultApplier:
     """Applies faults to a simulated cluster.
 
     If kills or pauses of a node overlap, it stays down or paused until the last one has ended.

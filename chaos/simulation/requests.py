@@ -37,7 +37,7 @@ _REPLICAS: Final = 3
 _KEY_PATH: Final = re.compile(
     r"(?:/types/([^/]+))?/buckets/([^/]+)/(?:keys|datatypes|counters)/([^/]+)"
 )
-_GREETINGS: Final = frozenset({b"hello", b"auth", b"client", b"select"})
+_HANDSHAKE_COMMANDS: Final = frozenset({b"hello", b"auth", b"client", b"select"})
 _UNLIMITED: Final = CommandLimits(sys.maxsize, sys.maxsize, sys.maxsize)
 
 
@@ -97,7 +97,7 @@ class _Tap:
         self._dialled_s = log.now_s()
         # Requests that await their replies. None is one that is not logged, such as a handshake.
         self._waiting: deque[SeenRequest | None] = deque()
-        self._has_worked = False
+        self._has_received_reply = False
 
     def sent(self, data: bytes) -> None:
         raise NotImplementedError
@@ -107,7 +107,7 @@ class _Tap:
 
     def closed(self) -> None:
         shown = [request for request in self._waiting if request]
-        if not shown and (self._waiting or not self._has_worked):
+        if not shown and (self._waiting or not self._has_received_reply):
             shown = [self._seen("connect", self._dialled_s)]
             shown[0].answer = "failed"
         for request in shown:
@@ -127,7 +127,7 @@ class _Tap:
         self._log.on_sent(request)
 
     def _answered(self, answer: str, *, is_answered: bool) -> None:
-        self._has_worked = True
+        self._has_received_reply = True
         if self._waiting and (request := self._waiting.popleft()):
             request.ended_s = self._log.now_s()
             request.answer, request.is_answered = answer, is_answered
@@ -136,8 +136,8 @@ class _Tap:
 class _Message:
     """Collects an HTTP message from httptools' callbacks, and passes on its URL and body."""
 
-    def __init__(self, on_whole: Callable[[bytes, bytes], None]) -> None:
-        self._on_whole = on_whole
+    def __init__(self, on_complete: Callable[[bytes, bytes], None]) -> None:
+        self._on_complete = on_complete
         self._url = self._body = b""
 
     def on_url(self, url: bytes) -> None:
@@ -150,7 +150,7 @@ class _Message:
         body = self._body
         with suppress(zlib.error):  # raised if the body is not gzip; then it stays as it is
             body = zlib.decompressobj(_GZIP).decompress(body, _BODY_BYTES_MAX) or body
-        self._on_whole(self._url, body if len(body) < _BODY_BYTES_MAX else b"")
+        self._on_complete(self._url, body if len(body) < _BODY_BYTES_MAX else b"")
         self._url = self._body = b""
 
 
@@ -211,7 +211,7 @@ class _RedisTap(_Tap):
 
     def _on_command(self, words: list[bytes]) -> None:
         name = words[0].lower()
-        if name in _GREETINGS:
+        if name in _HANDSHAKE_COMMANDS:
             self._database = words[-1] if name == b"select" else self._database
             self._waiting.append(None)
             return

@@ -108,13 +108,13 @@ def sealed() -> Iterator[Seal]:
             undo.callback(setattr, owner, name, getattr(owner, name))
             setattr(owner, name, replacement)
 
-        for owner, name, what in _exits():
+        for owner, name, what in _guarded_functions():
             replace(owner, name, seal.guard(what, getattr(owner, name)))
         replace(random.Random, "seed", seal.guard_unseeded(random.Random.seed))
         yield seal
 
 
-def _exits() -> Iterator[tuple[object, str, str]]:
+def _guarded_functions() -> Iterator[tuple[object, str, str]]:
     for name in _CLOCK_NAMES:
         yield time, name, f"time.{name}"
     # The module's functions are methods of one hidden generator that anybody may have moved.

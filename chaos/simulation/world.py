@@ -187,7 +187,7 @@ class World:
         counts: the counters of the node processes that have died.
         cluster: the cluster-wide settings that a node gets when it starts.
         slept_s: how long all machines were suspended together. The loop's clock has not counted it.
-        short_since_s: when a disk first ran short of space, by `true_s`.
+        short_of_space_since_s: when a disk first ran short of space, by `true_s`.
         placements: every placement that a node has used, by its cluster's birth and its epoch.
         on_start: hooks that are awaited in each node's process after it starts, before it joins.
     """
@@ -212,7 +212,7 @@ class World:
         self.placements: dict[tuple[int, int], set[Fact]] = {}
         self.on_start: list[Callable[[Machine, Wire], Awaitable[None]]] = []
         self.slept_s = 0.0
-        self.short_since_s = math.inf
+        self.short_of_space_since_s = math.inf
         self._crashes = self.rng("crashes")
         clocks = self.rng("clocks")
         for machine in self.machines.values():
@@ -235,7 +235,7 @@ class World:
 
     def note_lack_of_space(self) -> None:
         """Record that a disk is short of space, so that checks accept evicted keys from now on."""
-        self.short_since_s = min(self.short_since_s, self.true_s())
+        self.short_of_space_since_s = min(self.short_of_space_since_s, self.true_s())
 
     @property
     def names(self) -> list[NodeId]:

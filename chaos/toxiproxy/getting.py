@@ -45,7 +45,9 @@ PACKAGE_S_MAX: Final = 300.0  # 75 MB, 14,000 files
 DOWNLOAD_S_MAX: Final = 180.0  # 9 MB
 
 _ASK_S_MAX: Final = 20.0
-_SILENT_S_MAX: Final = 5.0  # connect timeout; if a firewall drops packets, the next method is tried
+_DOWNLOAD_CONNECT_S_MAX: Final = (
+    5.0  # connect timeout; if a firewall drops packets, the next method is tried
+)
 _PROGRESS_S: Final = 5
 _RUNNING_S_MAX: Final = 1.0
 _DOWNLOAD_BYTES_MAX: Final = 64 << 20
@@ -303,7 +305,7 @@ async def _from_release(directory: Path) -> Path:
 
 async def _downloaded(url: str) -> bytes:
     timeout = aiohttp.ClientTimeout(
-        total=DOWNLOAD_S_MAX, connect=_SILENT_S_MAX, sock_read=_ASK_S_MAX
+        total=DOWNLOAD_S_MAX, connect=_DOWNLOAD_CONNECT_S_MAX, sock_read=_ASK_S_MAX
     )
     content = bytearray()
     try:

@@ -17,7 +17,7 @@ INTERVAL_S: Final = 0.5
 WATCHED_MAX: Final = 20
 """Objects whose replicas are compared in each sample. More would add noticeable load."""
 
-WATCHED_FEW: Final = 4
+WATCHED_KEYS_FRUGAL: Final = 4
 
 _HINT_COUNTERS: Final = ("stored", "delivered", "superseded", "expired")
 

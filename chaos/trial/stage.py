@@ -28,7 +28,7 @@ from chaos.trial.breaking import Breaker
 from chaos.trial.cluster import Lab
 from chaos.trial.load import Load, Stream
 from chaos.trial.plan import TrialPlan
-from chaos.trial.sampling import WATCHED_FEW, WATCHED_MAX, Sampler
+from chaos.trial.sampling import WATCHED_KEYS_FRUGAL, WATCHED_MAX, Sampler
 from chaos.workloads.workload import Workload
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
@@ -111,7 +111,7 @@ class Stage(Breaker):
         await self._locate(list(modes))
         self._modes |= modes
         known = list(self.placements)
-        watched = WATCHED_FEW if self.plan.frugal else WATCHED_MAX
+        watched = WATCHED_KEYS_FRUGAL if self.plan.frugal else WATCHED_MAX
         self._watch(self.rng.sample(known, min(watched, len(known))))
 
     async def set_database(self, database: str, properties: Mapping[str, str | int]) -> None:

@@ -22,7 +22,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
 from dynamo.core.reports.divergence import Comparison, comparison_of
 from dynamo.core.reports.gossip import Gossip
 from dynamo.core.reports.holdings import Held, Hints, held_of
-from dynamo.core.reports.key_clocks import KeyClocks, named_state
+from dynamo.core.reports.key_clocks import KeyClocks, siblings_and_clock_of
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.members import Holder, Member, MemberList, Place, RingTable, ring_table_of
 from dynamo.core.reports.tombstones import Tombstones
@@ -63,7 +63,7 @@ class Admin:
         self._node = node
         self._view = node.view
         self._buckets = buckets
-        self._bound = Contexts(node).bound
+        self._bind_context = Contexts(node).bound
         reports, ask = node.reports, node.reports.report_requests.ask
         self.statistics = node.statistics
         self.resident_bytes = resident_bytes
@@ -207,20 +207,22 @@ class Admin:
             self._node.cluster_ms(),
             self._node.reports.origins(),
         )
-        hints = [replace(hint, context=self._bound(key, hint.context)) for hint in held.hints]
-        return replace(held, context=self._bound(key, held.context), hints=hints)
+        hints = [
+            replace(hint, context=self._bind_context(key, hint.context)) for hint in held.hints
+        ]
+        return replace(held, context=self._bind_context(key, held.context), hints=hints)
 
     async def copies(self, key: Key) -> KeyCopies:
         """What each node holds for a key. Unlike a read, this repairs nothing."""
         properties = self._buckets.properties(key.bucket_type, key.bucket)
         copies = await self._node.reports.copies(self._view.generations.encode(key), properties)
-        return replace(copies, context=self._bound(key, copies.context))
+        return replace(copies, context=self._bind_context(key, copies.context))
 
     def clocks(self, key: Key, read: ObjectView) -> KeyClocks:
         """The dots and the vector clock that a read of a key has seen."""
         conflicts = self._buckets.properties(key.bucket_type, key.bucket).conflicts
         origins, now_ms = self._node.reports.origins(), read.now_ms or self._node.cluster_ms()
-        siblings, hidden, clock = named_state(read.state, conflicts, origins, now_ms)
+        siblings, hidden, clock = siblings_and_clock_of(read.state, conflicts, origins, now_ms)
         return KeyClocks(
             siblings=siblings,
             hidden=hidden,

@@ -47,7 +47,7 @@ class AnnouncementOrder:
         """
         return self._has_turn(at) and self._first_failed_write >= self._ends[at]
 
-    def may_follow(self, first: int, count: int, at: int) -> bool:
+    def may_announce_in_group(self, first: int, count: int, at: int) -> bool:
         """Whether request `at` may push or publish in one update with the requests before it.
 
         Those are the `count` requests from index `first` on. It may if it follows them directly,

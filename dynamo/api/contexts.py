@@ -24,7 +24,7 @@ from dynamo.node.node import Node
 FOREIGN_CONTEXT: Final = "foreign-context: it is of another key, so it replaces and removes nothing"
 """The warning for a write with another key's context. Clients match on its first word."""
 
-_LEVEL: Final = Feature.BOUND_CONTEXTS.level
+_BINDING_FEATURE_LEVEL: Final = Feature.BOUND_CONTEXTS.level
 _pack = msgspec.msgpack.encode
 
 
@@ -38,10 +38,13 @@ class Contexts:
         """The key hash to bind contexts with; b"" while some node may not accept bound contexts."""
         regions = self._view.regions
         config = regions.region_config
-        if self._view.level < _LEVEL or (
+        if self._view.level < _BINDING_FEATURE_LEVEL or (
             config.prefixes
             and (share := config.share_of(encode_key(key)))
-            and any(regions.levels.get(other, 0) < _LEVEL for other in config.others(share))
+            and any(
+                regions.levels.get(other, 0) < _BINDING_FEATURE_LEVEL
+                for other in config.others(share)
+            )
         ):
             return b""
         return mmh3.hash_bytes(_pack(key))[:KEY_HASH_BYTES]
@@ -58,7 +61,7 @@ def is_foreign(context: Context | None, key: Key) -> bool:
     )
 
 
-def covered_in(key: Key, context: Context) -> Context:
+def context_for_key(key: Key, context: Context) -> Context:
     """The dots of `key` that a client's context covers; none if it is another key's context."""
     if not isinstance(context, BoundContext):
         return context

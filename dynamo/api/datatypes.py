@@ -7,7 +7,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from dynamo.api.buckets import Buckets
-from dynamo.api.contexts import Contexts, covered_in
+from dynamo.api.contexts import Contexts, context_for_key
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects import Objects, Trace
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
@@ -85,11 +85,11 @@ class Datatypes:
         self._node = node
         self._properties = buckets.properties
         self._objects = objects
-        self._binding = Contexts(node).binding
+        self._key_hash_for = Contexts(node).binding
 
     def encoded_context(self, key: Key, found: DatatypeView) -> bytes:
         """The encoded context of `found`, bound to `key`, as it is sent to the client."""
-        return bind_context(encode_context(found.context), self._binding(key))
+        return bind_context(encode_context(found.context), self._key_hash_for(key))
 
     async def read(
         self,
@@ -190,7 +190,7 @@ class Datatypes:
             if session is None
             else session.covering_context(node.view.generations.encode(key), {})
         )
-        context = None if update.context is None else dict(covered_in(key, update.context))
+        context = None if update.context is None else dict(context_for_key(key, update.context))
         request = node.coordinator.update(
             key,
             Update(operations, context, is_atomic=True),

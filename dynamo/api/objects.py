@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from msgspec import structs
 
 from dynamo.api.buckets import Buckets
-from dynamo.api.contexts import Contexts, covered_in, is_foreign
+from dynamo.api.contexts import Contexts, context_for_key, is_foreign
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.keys import KeyRequest, Keys, Work
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
@@ -117,7 +117,7 @@ class Objects:
         self._bytes_max = node.config.object_bytes_max
         self._large_reads = LargeReads()
         self._keys = keys
-        self._binding = Contexts(node).binding
+        self._key_hash_for = Contexts(node).binding
 
     def new_trace(self) -> Trace:
         """A record of what the replicas answer, from which a receipt is made."""
@@ -187,7 +187,7 @@ class Objects:
                 self._sure_ms,
                 not request.primaries,
                 request.seen,
-                self._binding(request.key),
+                self._key_hash_for(request.key),
             )
         if request.size_bytes > VALUE_BYTES and any(
             len(v.body) > VALUE_BYTES for _, v in view.values
@@ -206,8 +206,8 @@ class Objects:
     async def _read_uncounted(self, request: KeyRequest[Any]) -> ObjectView:
         seen = request.state, request.conflicts, self._sure_ms, not request.primaries
         if request.seen is not None or request.size_bytes <= VALUE_BYTES:
-            return view_of(*seen, request.seen, self._binding(request.key))
-        return await view_in_steps(*seen, self._binding(request.key))
+            return view_of(*seen, request.seen, self._key_hash_for(request.key))
+        return await view_in_steps(*seen, self._key_hash_for(request.key))
 
     def content_in(self, request: KeyRequest[Any]) -> Content | None:
         """The data type content that a finished `read` found, or None. Counts a hit or a miss."""
@@ -286,7 +286,7 @@ class Objects:
         request = self._coordinator.put(
             key,
             value,
-            None if context is None else covered_in(key, context),
+            None if context is None else context_for_key(key, context),
             quorum,
             properties.conflicts,
             timeout_s=timeout_s,
@@ -304,7 +304,7 @@ class Objects:
     ) -> PutResult:
         view = None
         if return_object:
-            key_hash = self._binding(request.key)
+            key_hash = self._key_hash_for(request.key)
             view = view_of(request.state, request.conflicts, self._cluster_ms, key_hash=key_hash)
         return PutResult(view, self._ttl_left_ms(at_ms))
 
@@ -354,7 +354,7 @@ class Objects:
             return DeleteResult(was_there=False, is_from_stand_ins=False)
         return await self._coordinator.delete(
             key,
-            None if context is None else covered_in(key, context),
+            None if context is None else context_for_key(key, context),
             *terms,
             timeout_s=timeout_s,
             trace=trace,

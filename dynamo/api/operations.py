@@ -91,7 +91,7 @@ class Operations:
                     key, operations = steps[at]
                     if reads[at]:
                         return
-                    if order is not None and not order.may_follow(first, count, at):
+                    if order is not None and not order.may_announce_in_group(first, count, at):
                         operations = _defer_announcements(operations)
                     request = self._key_request_for(key, operations, left_s, memory)
                     assert isinstance(request, UpdateRequest), "it is no read"

@@ -72,11 +72,11 @@ class KeyTarget:
                 with suppress(DynamoError, TimeoutError):
                     async with asyncio.timeout(_LOCATE_S_MAX):
                         report = await self.bucket_of(client).locate(self.key)
-                    for note in self._why_refused(parse_report(report, Located).primaries):
+                    for note in self._missed_quorum_notes(parse_report(report, Located).primaries):
                         error.add_note(note)
                 raise
 
-    def _why_refused(self, primaries: Sequence[Holder]) -> Iterator[str]:
+    def _missed_quorum_notes(self, primaries: Sequence[Holder]) -> Iterator[str]:
         if not (lost := [one.node for one in primaries if one.opinion != "up"]):
             return
         names = ", ".join(one.node for one in primaries)
@@ -140,10 +140,12 @@ async def get(
             click.echo(expiry_text(found.ttl_s), err=True)
     else:
         _print_siblings(target, found)
-    return exit_of_read(len(found.siblings) if found else 0, reached_primary=found.reached_primary)
+    return read_exit_status(
+        len(found.siblings) if found else 0, reached_primary=found.reached_primary
+    )
 
 
-def exit_of_read(siblings: int, *, reached_primary: bool) -> Exit:
+def read_exit_status(siblings: int, *, reached_primary: bool) -> Exit:
     """The exit status of a read, after a warning if only stand-ins answered it."""
     if not reached_primary:
         warn_of_stand_ins(has_value=siblings > 0)

@@ -20,7 +20,7 @@ from dynamo.terminal.options import (
     asks_nodes,
     command_line,
     credentials,
-    for_same_nodes,
+    with_connection_options,
 )
 
 TIMEOUT_S: Final = 30.0
@@ -187,7 +187,9 @@ def abort(urls: list[str]) -> None:
     """
     now = parse_report(_ask(urls, Client.abort_move), MoveStatus)
     click.echo(
-        for_same_nodes("the move is given up; `dynamo cluster change` plans to even out the shares")
+        with_connection_options(
+            "the move is given up; `dynamo cluster change` plans to even out the shares"
+        )
     )
     print_status(now)
 

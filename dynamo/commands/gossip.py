@@ -58,7 +58,7 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
         return
     console, reports = plain_console(), {node: reports[node] for node in _in_order(reports)}
     is_small = len(nodes) <= _COLUMNS_MAX
-    console.print(_matrix(nodes, reports) if is_small else _sides(reports))
+    console.print(_opinion_table(nodes, reports) if is_small else _sides(reports))
     if (changes := _changes(nodes if is_small else [], reports, last)).row_count:
         console.print()
         console.print(changes)
@@ -106,7 +106,7 @@ def _believed_up(report: Gossip) -> frozenset[NodeId]:
     return frozenset(one.node for one in report.members if one.opinion == "up")
 
 
-def _matrix(nodes: Sequence[NodeId], reports: _Reports) -> Table:
+def _opinion_table(nodes: Sequence[NodeId], reports: _Reports) -> Table:
     table = table_of("", *nodes)
     for node, report in reports.items():
         cells = {one.node: _opinion_text(one, report.now_ms) for one in report.members}
@@ -148,7 +148,11 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
         cells[origin] = "first" + _source_text(first)
         for node, one in later:
             cells[node] = _delay_text(one.learned_at_ms - first.learned_at_ms) + _source_text(one)
-        told = {node for node, one in reports.items() if node in cells or _would_list(one, first)}
+        told = {
+            node
+            for node, one in reports.items()
+            if node in cells or _history_reaches_back_to(one, first)
+        }
         row = [cells.get(node, "-" if node in told else "?") for node in columns]
         if not columns:
             slowest = f"{later[-1][0]} {cells[later[-1][0]]}" if later else ""
@@ -158,7 +162,7 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
     return table
 
 
-def _would_list(report: Gossip, change: LearnedChange) -> bool:
+def _history_reaches_back_to(report: Gossip, change: LearnedChange) -> bool:
     """Whether a node's list of changes goes back far enough that it would include `change`.
 
     A restart empties the list, although the node still has the changes.

@@ -9,7 +9,7 @@ from dynamo.commands.printing import printable, table_of
 from dynamo.core.moves.report import MoveStatus, NodeShare, Preview, State
 from dynamo.core.reports.wording import duration, group_by_machine
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import command_line, for_same_nodes
+from dynamo.terminal.options import command_line, with_connection_options
 
 _PARTITIONS_SHOWN_MAX: Final = 12
 
@@ -91,7 +91,7 @@ def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str
     console.print(headline)
     console.print(table)
     for label, note in (*_zone_lines(nodes), *notes):
-        console.print(printable(f"{label:<12}  {for_same_nodes(note)}"))
+        console.print(printable(f"{label:<12}  {with_connection_options(note)}"))
 
 
 def _state_text(node: NodeShare) -> str:

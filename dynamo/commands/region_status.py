@@ -8,14 +8,14 @@ from dynamo.commands.printing import printable, table_of
 from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN, warnings_of
 from dynamo.core.reports.regions import Regions, ShareStatus, SlowKey
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import for_same_nodes
+from dynamo.terminal.options import with_connection_options
 
 
 def print_status(report: Regions) -> None:
     """Print the tables, and below them what needs attention."""
     console = plain_console()
     no_region = "this cluster is no region; `dynamo region card NAME` makes it one"
-    console.print(f"this is {report.name}" if report.name else for_same_nodes(no_region))
+    console.print(f"this is {report.name}" if report.name else with_connection_options(no_region))
     regions = table_of("region", "state", "lag", "queued keys", "compared")
     for one in report.regions:
         state = "unreachable" if one.problem else one.state
@@ -36,7 +36,7 @@ def print_status(report: Regions) -> None:
         if table.rows:
             console.print(table)
     for line in (*_notes(report), *problems_in(report)):
-        console.print(printable(for_same_nodes(line)))
+        console.print(printable(with_connection_options(line)))
     for it in report.shares:
         warn_of_other_deletes(it)
 

@@ -19,7 +19,7 @@ from dynamo.core.regions.changes import leaving_risk, takeover_risk
 from dynamo.core.regions.region_config import Card, Deletes
 from dynamo.core.reports.regions import Regions
 from dynamo.process.text_files import NotText, read_text
-from dynamo.terminal.options import asks_nodes, credentials, for_same_nodes
+from dynamo.terminal.options import asks_nodes, credentials, with_connection_options
 
 TIMEOUT_S: Final = 60.0
 CARD_BYTES_MAX: Final = 64 * 1024
@@ -227,7 +227,7 @@ def share(
     here = report.name
     others = ", ".join(name for name in among if name != here)
     click.echo(
-        for_same_nodes(
+        with_connection_options(
             f"{here} shares it with {others}; `dynamo region status` shows when all regions do"
         )
     )

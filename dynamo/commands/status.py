@@ -20,7 +20,7 @@ from dynamo.core.reports.vitals import NodeHealth, Vitals
 from dynamo.core.reports.wording import group_by_machine, list_nodes, pluralize
 from dynamo.errors import ConfigError, DynamoError
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import FiniteRange, asks_nodes, for_same_nodes
+from dynamo.terminal.options import FiniteRange, asks_nodes, with_connection_options
 
 _EXITS: Final = {Tone.OK: Exit.DONE, Tone.WARN: Exit.UNSETTLED, Tone.BAD: Exit.BAD}
 _COLUMNS: Final = ("state", "replicas", "data", "free space", "hints", "version", "zone")
@@ -165,7 +165,7 @@ def _print(seen: _StatusReports) -> None:
         table.add_row(*map(printable, (member.node, *cells, member.zone, member.http, member.rpc)))
     console.print(table)
     for line in (*_notes(seen), "", *_verdict_lines(health, members.node)):
-        console.print(printable(for_same_nodes(line)))
+        console.print(printable(with_connection_options(line)))
     if exposed := [node for node, one in seen.vitals.items() if one.is_unprotected]:
         said = f"Other machines reach {list_nodes(exposed)} without a login or certificate"
         console.print(printable(f"{said}; see docs/operate/security.md."))

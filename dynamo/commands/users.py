@@ -26,7 +26,7 @@ from dynamo.terminal.options import (
     asks_nodes,
     command_line,
     credentials,
-    for_same_nodes,
+    with_connection_options,
 )
 
 _choose = click.option(
@@ -138,7 +138,9 @@ def list_users(urls: list[str], as_json: bool) -> None:
     for one in found:
         table.add_row(one.name, str(len(one.grants)), str(one.requests_per_s or "no limit"))
     plain_console().print(
-        table if found else for_same_nodes("there are no users; `dynamo user add NAME` adds one")
+        table
+        if found
+        else with_connection_options("there are no users; `dynamo user add NAME` adds one")
     )
 
 

@@ -41,12 +41,12 @@ from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.siblings import Context
 
 _CHECKSUM_BYTES: Final = 2
-_START_BYTES: Final = 4
+_RANDOM_PREFIX_BYTES: Final = 4
 
 
 def actor_of_node(drawn: bytes, owner: str, region: str) -> Actor:
     """Make an actor from random bytes, with the checksum of `owner`, which is "cluster/node"."""
-    start = drawn[:_START_BYTES]
+    start = drawn[:_RANDOM_PREFIX_BYTES]
     checksum = blake2s(start + f"{owner}/{region}".encode(), digest_size=_CHECKSUM_BYTES).digest()
     return Actor(start + checksum + drawn[-_CHECKSUM_BYTES:])
 

@@ -39,7 +39,7 @@ import msgspec
 from dynamo.core.compression import (
     BODY_BYTES_MAX,
     BODY_BYTES_MIN,
-    SAVED_BYTES,
+    SAVINGS_FIELD_BYTES,
     compressed,
     decompressed,
 )
@@ -86,7 +86,7 @@ _MAY_CANCEL_SIBLINGS: Final = (_STATE_OF_LEVEL_4, STAMPED)
 _TIME_MS_MAX = 2**53  # 285,000 years
 _COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
 _WHOLE, _HEADS = b"\x01", b"\x02"  # a context's version byte: all actors, or only live ones
-_BOUND = b"\x03"
+_BOUND_CONTEXT_VERSION = b"\x03"
 _CHECKSUM_BYTES = 4
 _METADATA_ITEMS_MAX = 16 * VALUE_ENTRIES_MAX  # a link is 4 items, a pair 3
 
@@ -485,7 +485,7 @@ def bind_context(encoded: bytes, key_hash: bytes) -> bytes:
     """Add a key's hash to a result of `encode_context`. An empty `key_hash` adds nothing."""
     if not key_hash:
         return encoded
-    payload = _BOUND + key_hash + encoded[:-_CHECKSUM_BYTES]
+    payload = _BOUND_CONTEXT_VERSION + key_hash + encoded[:-_CHECKSUM_BYTES]
     return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
 
 
@@ -494,7 +494,11 @@ def encoded_context_of(state: Siblings, key_hash: bytes = b"") -> bytes:
     if len(state.entries) != 1:
         return bind_context(encode_context(state.context()), key_hash)
     [(actor, (counter, _))] = state.entries.items()
-    payload = (key_hash and _BOUND + key_hash) + _WHOLE + _CONTEXT_ENTRY.pack(actor, counter)
+    payload = (
+        (key_hash and _BOUND_CONTEXT_VERSION + key_hash)
+        + _WHOLE
+        + _CONTEXT_ENTRY.pack(actor, counter)
+    )
     return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
 
 
@@ -511,7 +515,7 @@ def decode_context(data: bytes) -> dict[Actor, int]:
     if not payload or zlib.crc32(payload) != int.from_bytes(data[-_CHECKSUM_BYTES:]):
         raise CodecError(f"not a context of this store ({len(data)} bytes)")
     key_hash = b""
-    if payload[:1] == _BOUND and len(payload) > (start := 1 + KEY_HASH_BYTES):
+    if payload[:1] == _BOUND_CONTEXT_VERSION and len(payload) > (start := 1 + KEY_HASH_BYTES):
         key_hash, payload = payload[1:start], payload[start:]
     version = payload[:1]
     if version not in (_WHOLE, _HEADS):
@@ -576,19 +580,19 @@ def with_times(value: Encoded, modified_at_ms: int, expires_at_ms: int | None) -
     return b"".join((_U32.pack(len(head)), head, value[head_end:]))
 
 
-def original_bytes(value: Encoded) -> int:
+def uncompressed_bytes(value: Encoded) -> int:
     """The uncompressed size of an encoded value, to which the size limits apply. Never raises."""
     try:
         if value[_U32_BYTES + _length_at(value)[0] - 1] == _NIL:
-            return len(value) + int.from_bytes(value[-SAVED_BYTES:])
+            return len(value) + int.from_bytes(value[-SAVINGS_FIELD_BYTES:])
     except (struct.error, IndexError):
         pass
     return len(value)
 
 
 def siblings_bytes(state: Siblings) -> int:
-    """The total uncompressed size of a state's live values (`original_bytes`)."""
-    return sum([original_bytes(value) for _, live in state.entries.values() for value in live])
+    """The total uncompressed size of a state's live values (`uncompressed_bytes`)."""
+    return sum([uncompressed_bytes(value) for _, live in state.entries.values() for value in live])
 
 
 def is_of_level_2(value: Encoded) -> bool:

@@ -22,17 +22,17 @@ Larger bodies are only copied, in steps.
 """
 
 RATIO_MAX: Final = 16
-SAVED_BYTES: Final = 4
+SAVINGS_FIELD_BYTES: Final = 4
 
 # The fastest Zstandard level with entropy coding. It skips random bytes at 1 GB/s or more.
-_LEVEL: Final = 1
+_ZSTD_LEVEL: Final = 1
 
 
 def compressed(body: bytes) -> bytes | None:
     """Compress a body within the size bounds above. Returns None unless that saves a quarter."""
-    frame = zstandard.compress(body, _LEVEL).ljust(len(body) // RATIO_MAX, b"\0")
-    saved = len(body) - len(frame) - SAVED_BYTES
-    return frame + saved.to_bytes(SAVED_BYTES) if 4 * saved >= len(body) else None
+    frame = zstandard.compress(body, _ZSTD_LEVEL).ljust(len(body) // RATIO_MAX, b"\0")
+    saved = len(body) - len(frame) - SAVINGS_FIELD_BYTES
+    return frame + saved.to_bytes(SAVINGS_FIELD_BYTES) if 4 * saved >= len(body) else None
 
 
 def decompressed(stored: bytes) -> bytes:
@@ -41,7 +41,7 @@ def decompressed(stored: bytes) -> bytes:
     Raises:
         CodecError: not a compressed body.
     """
-    size_bytes = len(stored) + int.from_bytes(stored[-SAVED_BYTES:])
+    size_bytes = len(stored) + int.from_bytes(stored[-SAVINGS_FIELD_BYTES:])
     if not len(stored) < size_bytes <= min(BODY_BYTES_MAX, RATIO_MAX * len(stored)):
         raise CodecError(f"a compressed body of {len(stored)} bytes claims {size_bytes}")
     try:

@@ -35,8 +35,8 @@ class Feature(enum.Enum):
 
     BOUND_CONTEXTS = 5, "a context that is bound to its key"
     COMPRESSION = 5, "a compressed value"
-    GROUPS = 5, "an update of several commands"
-    HEAD_HINTS = 5, "a hint of a large collection"
+    GROUPED_UPDATES = 5, "an update of several commands"
+    LARGE_COLLECTION_HINTS = 5, "a hint of a large collection"
     ORDERED_FLUSH = 5, "a flush that repeats no ordered update"
     ORDERED_RENAME = 5, "a RENAME that deletes only what it has copied"
     SHORT_RECORDS = 5, "a record in a short form"

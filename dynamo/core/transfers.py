@@ -32,7 +32,7 @@ _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the memb
 # Guards the operation that adds members. This touch changes nothing, but is refused if the key
 # exists and is no string. A string passes it, but then refuses the members. So the members are
 # stored only in a missing key, and this works at every feature level.
-_UNLESS_COLLECTION: Final = Touch(None, ("lasting", "expiring"), returns_old=True)
+_REFUSE_IF_COLLECTION: Final = Touch(None, ("lasting", "expiring"), returns_old=True)
 
 _REMOVED_FROM = {"field": Kind.HASH, "remove": Kind.SET, "member": Kind.ZSET}
 
@@ -135,7 +135,7 @@ class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
         else:
             texts = cast("dict[bytes, bytes]", value)
             fill = Assign(Kind.HASH, texts, only_if_missing=not self.replaces)
-        steps = Delete() if self.replaces else _UNLESS_COLLECTION, fill
+        steps = Delete() if self.replaces else _REFUSE_IF_COLLECTION, fill
         return steps if at_ms is None else (*steps, Touch(at_ms))
 
 

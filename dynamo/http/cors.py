@@ -22,7 +22,7 @@ def is_allowed(request: HttpRequest, origins: frozenset[str]) -> bool:
     return request.headers.get("Origin") in origins and is_data_path(request.raw_path)
 
 
-def answer_lines(request: HttpRequest, origins: frozenset[str]) -> str:
+def cors_header_lines(request: HttpRequest, origins: frozenset[str]) -> str:
     """The CORS header lines for any response, errors included, of a node with `http_origins`."""
     if not is_allowed(request, origins):
         return _VARY

@@ -239,7 +239,7 @@ class Dispatcher:
             return self._date_lines
         lines, known = self._date_lines, request.derived[known_epoch]
         if self._origins:
-            lines += cors.answer_lines(request, self._origins)
+            lines += cors.cors_header_lines(request, self._origins)
         if request.warnings:
             lines += f"X-Dynamo-Warning: {'; '.join(request.warnings)}\r\n"
         if (

@@ -11,7 +11,7 @@ from dynamo.core.typos import suspected_name
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.parameters import parse_query
 
-_NAMES_MAX: Final = 8
+_WARNED_PARAMETERS_MAX: Final = 8
 _NAME_CHARS_MAX: Final = 40
 _CACHED_CHARS_MAX: Final = 128
 
@@ -33,7 +33,7 @@ def _warnings(query: str, accepted: tuple[str, ...]) -> tuple[str, ...]:
     own, given = _KNOWN.intersection(accepted), parse_query(query)
     others = [name[:_NAME_CHARS_MAX] for name in given if name and name not in own]
     return (
-        *filter(None, [_warning(name, own) for name in others[:_NAMES_MAX]]),
+        *filter(None, [_warning(name, own) for name in others[:_WARNED_PARAMETERS_MAX]]),
         *(
             f"unknown-value: {name} should be true or false"
             for name in sorted(own & _FLAGS)

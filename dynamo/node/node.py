@@ -40,13 +40,13 @@ CHECK_S = 0.5
 
 JOIN_RETRY_S = 0.1
 
-DIALLED_BACK_S_MAX = 2.0
+CONNECT_BACK_WAIT_S_MAX = 2.0
 """How long a starting node waits for its peers to connect back to it.
 
 A peer that runs release 0.4.0 may pause for a second before it connects.
 """
 
-ARRIVAL_S = 0.25
+LATE_CLIENTS_WAIT_S = 0.25
 """How long a stopping node keeps its ports open after it has withdrawn its Redis address.
 
 A client that has just been given this address by Sentinel discovery can still connect.
@@ -194,7 +194,7 @@ class Node(Assembly):
             await self.time.compare()
             # Wait for the peers to connect back. Until then they would send this node no messages,
             # and would take over its Paxos terms without asking it.
-            await self._until(self.links.is_dialled_back, DIALLED_BACK_S_MAX)
+            await self._until(self.links.is_dialled_back, CONNECT_BACK_WAIT_S_MAX)
             self._serves = not self.is_withdrawn
             log.info("joined", extra={"members": len(self.view.ring.nodes)})
         except Exception as error:
@@ -284,7 +284,7 @@ class Node(Assembly):
             await self.redis_addresses.withdraw()
             # 2. Wait for clients that were just directed here, unless the whole cluster is
             # stopping.
-            await self._until(lambda: not self.redis_addresses.ready(), ARRIVAL_S)
+            await self._until(lambda: not self.redis_addresses.ready(), LATE_CLIENTS_WAIT_S)
         # 3. Close the ports, and each connection once its current request is answered.
         for server in reversed(self.servers):
             await server.stop()

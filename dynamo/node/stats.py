@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Annotated, get_type_hints
 
-from dynamo.core.codec import original_bytes
+from dynamo.core.codec import uncompressed_bytes
 from dynamo.core.metrics import Count, Gauge, Histogram, HistogramBuckets, Metric
 from dynamo.core.siblings import Siblings
 
@@ -275,7 +275,7 @@ class Stats:
             for _, values in state.entries.values():
                 for value in values:
                     count += 1
-                    size_bytes += original_bytes(value)
+                    size_bytes += uncompressed_bytes(value)
             counts.append(count)
             sizes_bytes.append(size_bytes)
         self._siblings.add_all(counts)

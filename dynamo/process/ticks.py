@@ -3,10 +3,14 @@
 import asyncio
 from typing import Final
 
-_EARLY_S_MAX: Final = 0.002
+_TIMER_EARLY_S_MAX: Final = 0.002
 """How early a timer may fire, since uvloop's timers count whole milliseconds."""
 
 
 def until_tick_s(period_s: float) -> float:
     """The seconds until the event loop's clock reaches the next multiple of `period_s`."""
-    return period_s + _EARLY_S_MAX - (asyncio.get_running_loop().time() + _EARLY_S_MAX) % period_s
+    return (
+        period_s
+        + _TIMER_EARLY_S_MAX
+        - (asyncio.get_running_loop().time() + _TIMER_EARLY_S_MAX) % period_s
+    )

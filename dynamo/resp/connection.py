@@ -38,7 +38,7 @@ LINGER_S: Final = 2.0
 Closing with unread input could lose the reply.
 """
 
-FINISH_S = 1.0
+SHUTDOWN_GRACE_S = 1.0
 """How long a stopping node lets a client finish a pipeline, a transaction or its handshake."""
 
 _PIECE_BYTES: Final = 64 * 1024  # TLS keeps a buffer as large as its largest write
@@ -169,11 +169,11 @@ class RedisConnection(asyncio.Protocol):
         self._wake()
 
     def advance(self) -> None:
-        """Begin the shutdown: close between two commands, or gracefully after `FINISH_S`."""
+        """Begin the shutdown: close between two commands, or else after `SHUTDOWN_GRACE_S`."""
         if self._session is None:
             self._transport.close()
         self.client.is_node_stopping = True
-        self._loop.call_later(FINISH_S, self.close_gracefully)
+        self._loop.call_later(SHUTDOWN_GRACE_S, self.close_gracefully)
         self._wake()
 
     def close_gracefully(self) -> None:
@@ -237,7 +237,7 @@ class RedisConnection(asyncio.Protocol):
         It closes right after a reply, when a further command is least likely to be in flight. That
         does not hold for a new connection, which may still be in its handshake.
         """
-        is_new = self._api.stopwatch_s() < self.client.socket.connected_s + FINISH_S
+        is_new = self._api.stopwatch_s() < self.client.socket.connected_s + SHUTDOWN_GRACE_S
         return session.is_between_commands and (self._clients.is_stopped or not is_new)
 
     async def _answer_batch(self, session: RedisSession) -> None:

@@ -14,14 +14,14 @@ log = logging.getLogger(__name__)
 CODES_MAX: Final = 128
 """The most distinct error codes that are counted, as scripts can invent codes. The rest are ERR."""
 
-LOGGED_MAX: Final = 256
+LOGGED_REFUSALS_MAX: Final = 256
 """The most distinct refusals that are logged, as clients can invent commands. All are counted."""
 
 _REFUSALS: Final = ("UNSUPPORTED", "NOPERM")
-_WITH_METRIC: Final = (*_REFUSALS, "NOAUTH", "OOM", "TRYAGAIN")
+_CODES_WITH_METRIC: Final = (*_REFUSALS, "NOAUTH", "OOM", "TRYAGAIN")
 
 _CODE: Final = re.compile(r"[A-Z_]{1,32}(?=\s|$)")
-_FIXED_WORDS: Final = re.compile(r"[^'\d]*")  # an error text up to its first quote or digit
+_REASON_PREFIX: Final = re.compile(r"[^'\d]*")  # an error text up to its first quote or digit
 
 
 class ErrorStats:
@@ -32,7 +32,7 @@ class ErrorStats:
     """
 
     def __init__(self) -> None:
-        self.by_code = Counter(dict.fromkeys(("ERR", *_WITH_METRIC), 0))
+        self.by_code = Counter(dict.fromkeys(("ERR", *_CODES_WITH_METRIC), 0))
         self._logged: set[tuple[str, str]] = set()
 
     def metrics(self) -> Sequence[Metric]:
@@ -45,7 +45,7 @@ class ErrorStats:
                     f"error replies with the code {code}",
                     partial(self.by_code.__getitem__, code),
                 )
-                for code in _WITH_METRIC
+                for code in _CODES_WITH_METRIC
             ),
         ]
 
@@ -54,9 +54,9 @@ class ErrorStats:
         text = reply[1:300].decode(errors="replace").rstrip()
         code = found[0] if (found := _CODE.match(text)) else "ERR"
         self.by_code[code if code in self.by_code or len(self.by_code) < CODES_MAX else "ERR"] += 1
-        if code not in _REFUSALS or len(self._logged) >= LOGGED_MAX:
+        if code not in _REFUSALS or len(self._logged) >= LOGGED_REFUSALS_MAX:
             return
-        if (kind := (command, _FIXED_WORDS.findall(text)[0])) not in self._logged:
+        if (kind := (command, _REASON_PREFIX.findall(text)[0])) not in self._logged:
             self._logged.add(kind)
             reason = text.partition(", with args")[0]  # arguments may be secret
             fields = {"command": command, "client": client, "reason": reason}

@@ -62,7 +62,7 @@ class PeerLink:
         self._loop = asyncio.get_running_loop()
         self.failure: PeerError = PeerUnreachable(f"{node} is being dialled")
         self.tried = False
-        self._peer_start = b""
+        self._peer_start_id = b""
         self._has_restarted = asyncio.Event()
         self.attempt: asyncio.Future[None] | None = self._loop.create_future()
         self.task = self._loop.create_task(self._run(), name=f"link to {node}")
@@ -75,8 +75,8 @@ class PeerLink:
         Only the first hello of each process ends the pause before the next dial. Otherwise two
         nodes whose connections keep breaking would dial each other without a pause.
         """
-        if start != self._peer_start:
-            self._peer_start = start
+        if start != self._peer_start_id:
+            self._peer_start_id = start
             self._has_restarted.set()
 
     async def _run(self) -> None:

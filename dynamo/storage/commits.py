@@ -69,7 +69,7 @@ class CommitQueue:
         self._bytes_written = 0
         self._bytes_max = bytes_max
         self._next_group: list[QueuedCommit] = []
-        self._waits_since_s = self._last_took_s = 0.0
+        self._waits_since_s = self._last_commit_duration_s = 0.0
 
     def __bool__(self) -> bool:
         return bool(self._next_group)
@@ -88,8 +88,8 @@ class CommitQueue:
     def delay_s(self) -> float:
         """How long the last commit took, or the pending one if longer (`Engine.commit_delay_s`)."""
         if not self.queued_bytes:
-            return self._last_took_s
-        return max(self._clock_s() - self._waits_since_s, self._last_took_s)
+            return self._last_commit_duration_s
+        return max(self._clock_s() - self._waits_since_s, self._last_commit_duration_s)
 
     def add(self, batch: Batch, on_commit: OnCommit) -> None:
         """Gather a commit for the next group.
@@ -127,7 +127,7 @@ class CommitQueue:
         self._groups += None in errors
         if group:
             now_s = self._clock_s()
-            self._last_took_s, self._waits_since_s = now_s - self._waits_since_s, now_s
+            self._last_commit_duration_s, self._waits_since_s = now_s - self._waits_since_s, now_s
         for commit, error in zip(group, errors, strict=True):
             self.queued_bytes -= commit.size
             if error is None:

@@ -32,8 +32,8 @@ _QUEUED_S: Final = 0.001
 _KEY_BYTES_MAX: Final = 2**16
 """What the entries of a new key may need besides its state: a page in each table, and copies."""
 
-_OPEN_S: Final = 2.0
-_OPEN_KEYS_MAX: Final = 1000
+_RESERVE_ACCESS_S: Final = 2.0
+_RESERVE_ACCESS_KEYS_MAX: Final = 1000
 
 
 def wanted_of(size_bytes: int) -> int:
@@ -69,7 +69,7 @@ class FreeSpace:
         self._waiting_bytes = self._admitted_bytes = 0
         self._waits_below_bytes = math.inf
         self._scattered_bytes, self._scattered_until_s = 0, 0.0
-        self._open_until_s: dict[bytes, float] = {}
+        self._reserve_access_until_s: dict[bytes, float] = {}
 
     def _measured(self) -> tuple[int, int]:
         """The usable free bytes once the queued writes are stored, and the target for them."""
@@ -123,31 +123,31 @@ class FreeSpace:
 
     def is_full(self, size_bytes: int) -> bool:
         """Whether a new key with a state of this size is unlikely to fit."""
-        return self.is_near and self._for_state_bytes() < size_bytes
+        return self.is_near and self._free_bytes_for_state() < size_bytes
 
-    def _for_state_bytes(self) -> int:
+    def _free_bytes_for_state(self) -> int:
         held_bytes, room_bytes, _ = self._engine.size
         return room_bytes - min(_KEY_BYTES_MAX, held_bytes // 64)
 
-    def for_content(self) -> tuple[int, int]:
+    def free_content_bytes(self) -> tuple[int, int]:
         """The bytes of values that can still be added: (by a write, by a removal).
 
         Both are half of the space, since pages may be half empty.
         """
-        free_bytes = max(self._for_state_bytes() - self._engine.queued_bytes, 0)
+        free_bytes = max(self._free_bytes_for_state() - self._engine.queued_bytes, 0)
         return free_bytes // 2, self._engine.spare_bytes // 2
 
-    def open_reserve(self, storage_key: bytes) -> None:
+    def allow_reserve(self, storage_key: bytes) -> None:
         """For a short time, treat all writes of a key as removals, which may use the reserve."""
-        keys = self._open_until_s
+        keys = self._reserve_access_until_s
         keys.pop(storage_key, None)
-        keys[storage_key] = asyncio.get_running_loop().time() + _OPEN_S
-        if len(keys) > _OPEN_KEYS_MAX:
+        keys[storage_key] = asyncio.get_running_loop().time() + _RESERVE_ACCESS_S
+        if len(keys) > _RESERVE_ACCESS_KEYS_MAX:
             del keys[next(iter(keys))]
 
-    def is_reserve_open(self, storage_key: bytes) -> bool:
-        """Whether writes of this key may use the disk reserve now (`open_reserve`)."""
-        until_s = self._open_until_s.get(storage_key)
+    def is_reserve_allowed(self, storage_key: bytes) -> bool:
+        """Whether writes of this key may use the disk reserve now (`allow_reserve`)."""
+        until_s = self._reserve_access_until_s.get(storage_key)
         return until_s is not None and asyncio.get_running_loop().time() < until_s
 
     # -- writes that wait ------------------------------------------------------------------------

@@ -254,7 +254,7 @@ class ObjectStore(ObjectReader):
         if (
             self.space.is_full(len(incoming))
             and death_ms(incoming) is not None
-            and not self.space.is_reserve_open(self._storage_key(key))
+            and not self.space.is_reserve_allowed(self._storage_key(key))
         ):
             # Refuse a tombstone or expiring value before the commit. A failed commit would restart
             # the grace period after which the key is collected.
@@ -473,7 +473,11 @@ class ObjectStore(ObjectReader):
             elif (earlier := pending.get(storage_key)) is not None:
                 awaited[id(earlier[1])] = earlier[1]
         if changes:
-            if self.space.is_near and not self.has_free_space and all(map(self._removes, changes)):
+            if (
+                self.space.is_near
+                and not self.has_free_space
+                and all(map(self._counts_as_removal, changes))
+            ):
                 operations = RemovalBatch(operations)
             followers: list[OnCommit] = []
             on_queued = [companion.along(changes, operations) for companion in self._companions]
@@ -487,13 +491,13 @@ class ObjectStore(ObjectReader):
                 change.before = b""  # frees the old state's memory
             awaited[id(followers)] = followers
 
-    def _removes(self, change: ObjectChange) -> bool:
+    def _counts_as_removal(self, change: ObjectChange) -> bool:
         """Whether a change counts as a removal, which may use the disk reserve.
 
         It does if the key's content does not grow here, or if its coordinator has announced a
         removal.
         """
-        if not change.after or self.space.is_reserve_open(change.storage_key):
+        if not change.after or self.space.is_reserve_allowed(change.storage_key):
             return True
         before, after = map(decode_siblings, (change.before, change.after))
         return content_bytes(after) <= content_bytes(before)

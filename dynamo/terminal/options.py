@@ -31,10 +31,10 @@ STANDARD_OUTPUT = Path("-")
 _START_A_CLUSTER = "`dynamo demo` or `dynamo up` starts a local cluster."
 
 # Keys of `Context.meta`.
-_ARGUMENTS = "dynamo.arguments"
+_ARGUMENTS_META_KEY = "dynamo.arguments"
 _CREDENTIALS, _LOCAL_URL, _TYPED = "dynamo.credentials", "dynamo.local_url", "dynamo.typed"
 
-_ADVICE = re.compile(
+_QUOTED_COMMAND = re.compile(
     r"`(dynamo (?:bucket|cluster|dump|gossip|hints|region|restore|status|user)\b"
     r"(?:(?!--config|--node)[^`])*)`(?! there| in )"
 )
@@ -188,23 +188,25 @@ class RepeatableCommand(click.Command):
     """A command that keeps its arguments for `repeated_command`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        ctx.meta[_ARGUMENTS] = [*args]
+        ctx.meta[_ARGUMENTS_META_KEY] = [*args]
         return super().parse_args(ctx, args)
 
 
 def repeated_command(option: str) -> str:
     """The current `RepeatableCommand` with one more option, to be pasted into a shell."""
     ctx = click.get_current_context()
-    return shlex.join(["dynamo", str(ctx.command.name), option, *ctx.meta[_ARGUMENTS]])
+    return shlex.join(["dynamo", str(ctx.command.name), option, *ctx.meta[_ARGUMENTS_META_KEY]])
 
 
-def for_same_nodes(advice: str) -> str:
+def with_connection_options(advice: str) -> str:
     """Add the current connection options to each `dynamo` command that `advice` quotes.
 
     The advice may also come from a node. See `repeated_options`.
     """
     options = shlex.join(repeated_options())
-    return _ADVICE.sub(lambda found: f"`{found[1]} {options}`", advice) if options else advice
+    return (
+        _QUOTED_COMMAND.sub(lambda found: f"`{found[1]} {options}`", advice) if options else advice
+    )
 
 
 def _remember_option(ctx: click.Context, param: click.Parameter, text: object) -> None:

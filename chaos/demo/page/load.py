@@ -56,7 +56,7 @@ class Load:
         self._wanted = asyncio.Event()
         self._wanted_until_s = 0.0
         self._placements: dict[str, Placement] = {}
-        self._placed_epoch: int | None = None
+        self._placements_epoch: int | None = None
         self._scored_conditions: object = None
 
     def keep_running(self) -> None:
@@ -79,7 +79,7 @@ class Load:
                 )
             bucket = (await self._watch.client(situation.serving[0])).bucket(BUCKET)
             await bucket.set_properties({"n_val": n})
-        self._set_counts(n, asked.r or self._r, asked.w or self._w)
+        self._set_n_r_w(n, asked.r or self._r, asked.w or self._w)
         if asked.paused is not None:
             self._is_paused = asked.paused
 
@@ -117,7 +117,7 @@ class Load:
                     request = requests.create_task(self._request(kind, turn))
                     request.add_done_callback(lambda _: slots.release())
 
-    def _set_counts(self, n: int, r: int, w: int) -> None:
+    def _set_n_r_w(self, n: int, r: int, w: int) -> None:
         counts = n, min(r, n), min(w, n)
         if counts != (self._n, self._r, self._w):
             self._n, self._r, self._w = counts
@@ -126,7 +126,7 @@ class Load:
 
     async def _locate_keys(self) -> None:
         table, answering = self._watch.table, list(self._watch.reports)
-        if table is None or table.epoch == self._placed_epoch or not answering:
+        if table is None or table.epoch == self._placements_epoch or not answering:
             return
         node = table.node if table.node in answering else answering[0]
         bucket, placements = (await self._watch.client(node)).bucket(BUCKET), {}
@@ -138,11 +138,11 @@ class Load:
                 primaries=tuple(holder.node for holder in place.primaries),
                 stand_ins=tuple(holder.node for holder in place.stand_ins),
             )
-        self._placements, self._placed_epoch = placements, table.epoch
-        self._set_counts(place.n_val, self._r, self._w)
+        self._placements, self._placements_epoch = placements, table.epoch
+        self._set_n_r_w(place.n_val, self._r, self._w)
 
     def _restart_if_changed(self) -> None:
-        conditions = self._cluster.show(), self._placed_epoch, self._n, self._r, self._w
+        conditions = self._cluster.show(), self._placements_epoch, self._n, self._r, self._w
         if conditions != self._scored_conditions:
             for score in self._scores.values():
                 score.restart(time.monotonic())

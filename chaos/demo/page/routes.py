@@ -46,7 +46,7 @@ def add_page(app: web.Application, cluster: ClusterControl) -> None:
             web.get("/page/state", page.state),
             web.post("/page/watch", page.watch_key),
             web.post("/page/key", page.send_request),
-            web.post("/page/news", page.spread_news),
+            web.post("/page/news", page.start_gossip_demo),
             web.post("/page/load", page.change_load),
             *_file_routes(),
         ]
@@ -79,7 +79,7 @@ class _Page:
         watch = self._watch
         self._load.keep_running()
         await watch.refresh()
-        self._note_verb()
+        self._note_last_command()
         situation, reports = self._cluster.show(), watch.reports
         all_serving = {name: replace(one, state="serving") for name, one in situation.nodes.items()}
         return _json(
@@ -108,7 +108,7 @@ class _Page:
         asked = msgspec.json.decode(await request.read(), type=KeyRequest)
         return self._answered(await send(await self._watch.client(asked.node), asked))
 
-    async def spread_news(self, request: web.Request) -> web.Response:
+    async def start_gossip_demo(self, request: web.Request) -> web.Response:
         """Change a bucket property that has no effect, so that the page can show gossip at work."""
         node = msgspec.json.decode(await request.read(), type=_News).node
         news = time.time_ns() // 10**6 % 10**6
@@ -121,14 +121,14 @@ class _Page:
         await self._load.change(msgspec.json.decode(await request.read(), type=LoadChange))
         return _json({})
 
-    def _note_verb(self) -> None:
+    def _note_last_command(self) -> None:
         history = self._cluster.history
         if history and history[-1] is not self._last_verb:
             self._last_verb, self._last = history[-1], Answer(*history[-1])
 
     def _answered(self, answer: Answer) -> web.Response:
         # First, or the next poll would show an earlier `dynamo demo` command as the latest one.
-        self._note_verb()
+        self._note_last_command()
         self._last = replace(answer, values=())
         return _json(answer)
 

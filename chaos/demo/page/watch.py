@@ -72,7 +72,7 @@ class Watch:
         self._cluster = cluster
         self._clients: dict[str, Client] = {}
         self._open = AsyncExitStack()
-        self._asking: dict[str, asyncio.Task[None]] = {}
+        self._polls_in_flight: dict[str, asyncio.Task[None]] = {}
         self._reports: dict[str, tuple[float, Report]] = {}
 
     async def close(self) -> None:
@@ -118,18 +118,20 @@ class Watch:
 
     async def refresh(self) -> None:
         """Poll each serving node that has no poll in flight, and wait briefly for the answers."""
-        self._asking = {node: task for node, task in self._asking.items() if not task.done()}
+        self._polls_in_flight = {
+            node: task for node, task in self._polls_in_flight.items() if not task.done()
+        }
         asked = {
             node: asyncio.create_task(self._ask(node, await self.client(node)))
             for node in self._cluster.show().serving
-            if node not in self._asking
+            if node not in self._polls_in_flight
         }
-        self._asking |= asked
+        self._polls_in_flight |= asked
         if asked:
             await asyncio.wait(asked.values(), timeout=_WAIT_S_MAX)
 
     def _cancel(self) -> list[asyncio.Task[None]]:
-        return [task for task in self._asking.values() if task.cancel()]
+        return [task for task in self._polls_in_flight.values() if task.cancel()]
 
     async def _ask(self, node: str, client: Client) -> None:
         bucket, before = client.bucket(self.key.bucket), self.reports.get(node)

@@ -19,7 +19,7 @@ from chaos.report.cap_table import (
     QUIET,
     Column,
     cells_of,
-    figure_of,
+    format_cost,
     in_words,
     quorum_of,
     quorums,
@@ -177,7 +177,7 @@ def _draw(
         axes.plot(before, y, mark.shape, markersize=3.5, markerfacecolor=PAPER, color=mark.colour)
     tips.on(axes.plot(here, y, mark.shape, markersize=5, color=mark.colour)[0], _row(dot))
     at, ink = (max(high, before), y), INK if here else MUTED
-    write(axes, figure_of(dot, column), at, (6, 0), va="center_baseline", size=7.6, color=ink)
+    write(axes, format_cost(dot, column), at, (6, 0), va="center_baseline", size=7.6, color=ink)
 
 
 def _row(dot: CapDot) -> dict[str, str]:

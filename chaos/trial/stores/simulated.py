@@ -49,10 +49,10 @@ def lacking(plan: TrialPlan) -> str:
         return "a change of the members"
     if plan.nodes != tuple(f"n{number + 1}" for number in range(len(plan.nodes))):
         return f"nodes with other names than {', '.join(NODES[:2])} and so on"
-    return next(filter(None, (_lacking_for(each.fault) for each in plan.faults)), "")
+    return next(filter(None, (_missing_feature_for(each.fault) for each in plan.faults)), "")
 
 
-def _lacking_for(fault: FaultPlan) -> str:
+def _missing_feature_for(fault: FaultPlan) -> str:
     match fault:
         case Disturbed():
             toxics = (toxic for toxics in fault.toxics.values() for toxic in toxics)

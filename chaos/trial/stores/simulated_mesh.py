@@ -14,7 +14,7 @@ from chaos.model.links import CutKind, Effect, Link, Way, all_links
 from chaos.model.recording import Edge
 from chaos.simulation.ambient import replaced
 from chaos.simulation.connection import End, Host
-from chaos.simulation.faults import WorldFaults
+from chaos.simulation.faults import FaultApplier
 from chaos.simulation.process import Process
 from chaos.simulation.world import World
 from dynamo.core.ids import Address, NodeId
@@ -31,7 +31,7 @@ class SimulatedMesh:
         self.client_links = self.links - self.node_links
         self._world = world
         self._ports = {name: port for port, name in enumerate(clients, start=_FIRST_PORT)}
-        self._faults = WorldFaults(world)
+        self._faults = FaultApplier(world)
         self._in_force: dict[str, AsyncExitStack] = {}
         self._clock_s = clock_s
 

@@ -139,7 +139,7 @@ class DataTypeKey(Generic[_V]):
         seen = await self._get([("max_results", 1)], select_options(options, ReadOptions))
         if not seen.exists and not seen.reached_primary:
             raise only_stand_ins()
-        return _warned(seen, "what is removed may remain")
+        return _warn_if_only_stand_ins(seen, "what is removed may remain")
 
     async def _ask(
         self, request: ClientRequest, options: KeyOptions, kind: type[KeyOptions]
@@ -205,7 +205,9 @@ class CounterKey(DataTypeKey[int]):
         After an error that is not `definite`, the increment may have been counted.
         """
         answer = await self._update(counter_operation(by), options, returns=True)
-        return _warned(self._parse_fetched(answer, read=False), "the sum may lack increments").value
+        return _warn_if_only_stand_ins(
+            self._parse_fetched(answer, read=False), "the sum may lack increments"
+        ).value
 
 
 class CollectionKey(DataTypeKey[_V]):
@@ -213,7 +215,9 @@ class CollectionKey(DataTypeKey[_V]):
 
     async def count(self, **options: Unpack[ReadOptions]) -> int:
         """The number of members or fields."""
-        page = _warned(await self.page(max_results=1, **options), "the count may be too low")
+        page = _warn_if_only_stand_ins(
+            await self.page(max_results=1, **options), "the count may be too low"
+        )
         return len(cast("Sized", page.value)) if page.count is None else page.count
 
     async def page(
@@ -243,7 +247,7 @@ class SetKey(CollectionKey[frozenset[str]]):
         """Whether the set has a member. Only that one is read."""
         _require_strings("contains", (member,))
         seen = await self._get([("member", member)], options)
-        return member in _warned(seen, "members may be missing").value
+        return member in _warn_if_only_stand_ins(seen, "members may be missing").value
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
         """Add members. Safe to repeat."""
@@ -316,7 +320,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
         await self._apply(operation, context, options)
 
 
-def _warned(fetched: Fetched[_V], consequence: str) -> Fetched[_V]:
+def _warn_if_only_stand_ins(fetched: Fetched[_V], consequence: str) -> Fetched[_V]:
     """Return `fetched`, after a warning if only stand-ins answered.
 
     For methods whose result has no `reached_primary`.

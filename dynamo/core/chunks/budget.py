@@ -21,7 +21,7 @@ _REMEDY: Final = "take fewer members in one command, and fewer commands in one M
 TOO_MUCH_WORK: Final = f"this is too much work on a large key at once; {_REMEDY}"
 
 
-class Budget:
+class LoadBudget:
     """The limits on work steps and loaded bytes for one attempt of an update.
 
     Attributes:

@@ -42,7 +42,9 @@ def edit_steps(
         parent, digit, edits = waiting.pop()
         chunk = forest.load(ref) if (ref := parent.get(digit)) else LeafChunk({})
         slots: _Slots = {}
-        if isinstance(chunk, LeafChunk) and not (ref and _stays(forest, ref, chunk, edits)):
+        if isinstance(chunk, LeafChunk) and not (
+            ref and _can_reuse_leaf(forest, ref, chunk, edits)
+        ):
             items = _applied(chunk.items, edits)
             if (size_bytes := _size_bytes(items)) <= forest.leaf_bytes or len(items) == 1:
                 parent[digit] = _leaf(forest, items, size_bytes)
@@ -74,7 +76,7 @@ def _in_order(changes: Mapping[bytes, bytes | None]) -> list[_Edit]:
     return [(path_of(key), key, changes[key]) for key in sorted(changes)]
 
 
-def _stays(forest: Forest, ref: Ref, leaf: LeafChunk, edits: list[_Edit]) -> bool:
+def _can_reuse_leaf(forest: Forest, ref: Ref, leaf: LeafChunk, edits: list[_Edit]) -> bool:
     """Whether a leaf can be reused as it is: it has one large item, which no edit changes."""
     is_large = ref.count == 1 and ref.size_bytes > forest.leaf_bytes
     return is_large and not any(key in leaf.items for _, key, _ in edits)

@@ -11,7 +11,7 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol, TypeVar, cast
 
-from dynamo.core.chunks.budget import TOO_MUCH_WORK, Budget
+from dynamo.core.chunks.budget import TOO_MUCH_WORK, LoadBudget
 from dynamo.core.chunks.chunk import (
     ChunkId,
     InnerChunk,
@@ -118,7 +118,7 @@ class Forest:
             used.
     """
 
-    budget: Budget | None = None
+    budget: LoadBudget | None = None
     is_editing = False
     pauses_commands = True
     minted: tuple[Actor, int, float] | None = None

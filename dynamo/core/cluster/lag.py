@@ -19,7 +19,7 @@ DELAY_S_MAX: Final = 0.5
 A command takes up to five delays, and its timeout is 4 s.
 """
 
-FACTOR: Final = 4
+DELAY_RATIO_MAX: Final = 4
 
 SLOW_CHECKS_MIN: Final = 3
 """How many checks in a row must be slow before a node counts as lagging.
@@ -55,7 +55,7 @@ class LagDetector:
         self._slow_checks = self._slow_checks + 1 if delay_s > DELAY_S_MAX else 0
         unknown_s = 0.0 if self.is_lagging else math.inf
         usual_s = median_low([delay_s, *(unknown_s if one is None else one for one in peers_s)])
-        limit_s, kept_up_s = max(DELAY_S_MAX, FACTOR * usual_s), now_s - self._behind_at_s
+        limit_s, kept_up_s = max(DELAY_S_MAX, DELAY_RATIO_MAX * usual_s), now_s - self._behind_at_s
         if self.is_lagging:
             # Recovery needs half the limit, so that a delay near the limit does not flap.
             if delay_s > limit_s / 2:

@@ -82,7 +82,7 @@ class Editor:
         self.dot = dot
         self.moment = moment
         self.is_changed = self.has_deleted = self.has_claims = self.claims_texts = False
-        self.ranked = self._draws = 0
+        self.ranked = self._random_pop_count = 0
         self._context = context
         self._ending = ending or _no_early_expiry
 
@@ -246,16 +246,16 @@ class Editor:
         if count == 1:  # the usual case; one member always fits into a reply
             members = dict([next(order.members_from(first))])
         else:
-            members = _to_pop(root, pop.kind, InRange(None, offset=first, count=count))
+            members = _members_to_pop(root, pop.kind, InRange(None, offset=first, count=count))
         removed = self._remove_ranks(pop.kind, order, range(first, first + count))
         return Result(removed, sorted_sets.packed(pop.kind, members))
 
     def _pop_at_random(self, root: ContentNode, count: int) -> Result:
         # The seed comes from the update's dot, which a paused update keeps. So its retry picks the
         # same members.
-        self._draws += 1
-        seed = hash128(b"%b %d %d" % (*self.dot, self._draws))
-        members = _to_pop(root, Kind.SET, AtRandom(None, count, repeats=False, seed=seed))
+        self._random_pop_count += 1
+        seed = hash128(b"%b %d %d" % (*self.dot, self._random_pop_count))
+        members = _members_to_pop(root, Kind.SET, AtRandom(None, count, repeats=False, seed=seed))
         names = tuple(members)
         if count > BATCH_MEMBERS and type(root.children) is ChunkedMembers:
             root.children, self.is_changed = without_names(root.children, members.keys()), True
@@ -332,7 +332,9 @@ class Editor:
         return node
 
 
-def _to_pop(root: ContentNode, kind: Kind, query: InRange | AtRandom) -> dict[bytes, ContentNode]:
+def _members_to_pop(
+    root: ContentNode, kind: Kind, query: InRange | AtRandom
+) -> dict[bytes, ContentNode]:
     if (selected := select(root, kind, query)).is_too_large:
         raise BadRequest(f"{TOO_MANY}; pop fewer")
     return dict(selected.members)

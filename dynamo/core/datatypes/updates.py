@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from mmh3 import hash64
 
-from dynamo.core.chunks.budget import Budget
+from dynamo.core.chunks.budget import LoadBudget
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import encode_value
 from dynamo.core.datatypes.bulk import in_bulk, may_be_bulk
@@ -176,7 +176,7 @@ def state_after_update(
     draft.version = partial(found.version, replaced)
     # The budget starts after the join of the siblings, since a client cannot make that smaller.
     if forest := moment.forest:
-        forest.budget = Budget(forest.steps, bytes_max)
+        forest.budget = LoadBudget(forest.steps, bytes_max)
     try:
         results = _results(draft, update, bytes_max, run_script)
     finally:

@@ -32,7 +32,7 @@ def is_contained(dumped: Content, live: Content) -> bool:
     if dumped.kind in (Kind.LIST, Kind.HLL):
         is_large = is_chunked(dumped.root) or is_chunked(live.root)
         return dumped.kind is Kind.LIST and not is_large and dumped.value == live.value
-    return _lacking(b"", [dumped.root, live.root]) is None
+    return _keep_if_missing_live(b"", [dumped.root, live.root]) is None
 
 
 def can_join(dumped: Content, live: Content, common: Context) -> bool:
@@ -47,19 +47,19 @@ def can_join(dumped: Content, live: Content, common: Context) -> bool:
     one_expires = (dumped.expires_at_ms is None) != (live.expires_at_ms is None)
     if one_expires and not are_related(dumped, live):
         return False
-    clashing = _Clashing(tuple(sorted(common.items())))
+    clashing = _KeepIfClashing(tuple(sorted(common.items())))
     return live.kind in (Kind.SET, Kind.GSET) or clashing(b"", [dumped.root, live.root]) is None
 
 
-def _lacking(_name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
+def _keep_if_missing_live(_name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
     """A `MemberRule` that keeps a dumped member if the live key lacks it or any part of it."""
     dumped, live = nodes
     if dumped is None or live is None or (dumped.text, dumped.score) != (live.text, live.score):
         return dumped
-    return dumped if _may_keep_a_member(_lacking, dumped, live) else None
+    return dumped if _may_keep_a_member(_keep_if_missing_live, dumped, live) else None
 
 
-class _Clashing(Struct, frozen=True):
+class _KeepIfClashing(Struct, frozen=True):
     """A `MemberRule` that keeps a member whose dumped and live changes cannot both take effect."""
 
     common: tuple[tuple[Actor, int], ...]

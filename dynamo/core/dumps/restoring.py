@@ -82,12 +82,12 @@ def restored(
         undelete: bring its values back if it is deleted.
         replace: resolve a conflict in favour of the dump.
     """
-    old, live = (_Side.of(state, conflicts, now_ms, forest) for state in (dumped, held))
+    old, live = (_DecodedState.of(state, conflicts, now_ms, forest) for state in (dumped, held))
     if not old.shown:
         return "expired", None
     if held.is_empty or (_covers(dumped.seen(), live.seen) and not _covers(live.seen, old.seen)):
         keeps_dots = not is_own and dumped.clock().covers(held.clock())
-        return "restored", dumped if keeps_dots else _in_place_of(dumped, held)
+        return "restored", dumped if keeps_dots else _replace_with_dumped(dumped, held)
     if not live.shown:
         outcome: Outcome = "deleted"
     elif _covers(held.seen() if is_own else live.seen, old.seen):
@@ -95,7 +95,7 @@ def restored(
             return "kept", held
         # The key was deleted or flushed, and then created again. That is no conflict if it surely
         # had the dumped values before.
-        had_them = not is_own or _covers(held.seen(), _in_place_of(dumped, EMPTY).seen())
+        had_them = not is_own or _covers(held.seen(), _replace_with_dumped(dumped, EMPTY).seen())
         outcome = "deleted" if had_them and not undelete else "conflict"
     elif _can_merge(old, live, conflicts, is_own=is_own):
         return "restored", _merged(dumped, held, is_own=is_own)
@@ -104,7 +104,7 @@ def restored(
     else:
         outcome = "conflict"
     if undelete if outcome == "deleted" else replace:
-        return "restored", _in_place_of(dumped, held)
+        return "restored", _replace_with_dumped(dumped, held)
     return outcome, None
 
 
@@ -140,7 +140,7 @@ def state_after_restore(
     )
 
 
-class _Side(Struct, frozen=True):
+class _DecodedState(Struct, frozen=True):
     """The dumped or the live state of a key, decoded for comparison.
 
     Attributes:
@@ -156,16 +156,20 @@ class _Side(Struct, frozen=True):
     seen: Context
 
     @staticmethod
-    def of(state: Siblings, conflicts: Conflicts, now_ms: int, forest: Forest | None) -> "_Side":
+    def of(
+        state: Siblings, conflicts: Conflicts, now_ms: int, forest: Forest | None
+    ) -> "_DecodedState":
         values = values_of(state)
         if not holds_datatype(state):
             shown = [one for _, one in visible_values(state, conflicts) if one.is_alive(now_ms)]
-            return _Side(values, shown, None, state.seen())
+            return _DecodedState(values, shown, None, state.seen())
         content, seen = content_of(values, now_ms, forest), state.seen()
         shown = [one for one in values if content and one.is_alive(now_ms)]
         if all(one.datatype_state and not one.deleted for one in values):
             seen = reduce(join_contexts, [one.seen for one in versions_of(values)])
-        return _Side(values, shown, content if all(v.datatype_state for v in shown) else None, seen)
+        return _DecodedState(
+            values, shown, content if all(v.datatype_state for v in shown) else None, seen
+        )
 
     @property
     def written_ms(self) -> int:
@@ -176,14 +180,14 @@ def _covers(one: Context, other: Context) -> bool:
     return all(one.get(actor, 0) >= counter for actor, counter in other.items())
 
 
-def _is_later_state(old: _Side, live: _Side) -> bool:
+def _is_later_state(old: _DecodedState, live: _DecodedState) -> bool:
     """Whether the live value changed or overwrote the dumped one, whose clock it covers."""
     if live.content is None or any(isinstance(one, Text) for one in live.content.root.entries):
         return True
     return old.content is not None and are_related(old.content, live.content)
 
 
-def _is_contained(old: _Side, live: _Side) -> bool:
+def _is_contained(old: _DecodedState, live: _DecodedState) -> bool:
     if old.content and live.content:
         return is_contained(old.content, live.content)
     ours, theirs = (
@@ -196,7 +200,9 @@ def _is_contained(old: _Side, live: _Side) -> bool:
     return ours <= theirs
 
 
-def _can_merge(old: _Side, live: _Side, conflicts: Conflicts, *, is_own: bool) -> bool:
+def _can_merge(
+    old: _DecodedState, live: _DecodedState, conflicts: Conflicts, *, is_own: bool
+) -> bool:
     """Whether the merge of two concurrent states loses nothing."""
     common = {one: min(at, live.seen[one]) for one, at in old.seen.items() if one in live.seen}
     if old.content and live.content:
@@ -225,7 +231,7 @@ def _merged(dumped: Siblings, held: Siblings, *, is_own: bool) -> Siblings:
     return held.merge(dumped)
 
 
-def _in_place_of(dumped: Siblings, held: Siblings) -> Siblings:
+def _replace_with_dumped(dumped: Siblings, held: Siblings) -> Siblings:
     return _with_new_dots(dumped, held.supersede(held.merge(dumped).seen()))
 
 

@@ -10,10 +10,10 @@ from dynamo.core.codec import (
     decode_value,
     encode_siblings,
     is_of_level_2,
-    original_bytes,
     single_value_head,
     split_single_value,
     stamps_in,
+    uncompressed_bytes,
 )
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import values_of
@@ -170,7 +170,7 @@ def _check_compression(values: Sequence[Encoded], level: int) -> None:
     The level in a dump's header does not rule them out: its cluster may have been upgraded during
     the dump.
     """
-    if level < Feature.COMPRESSION.level and any(original_bytes(v) > len(v) for v in values):
+    if level < Feature.COMPRESSION.level and any(uncompressed_bytes(v) > len(v) for v in values):
         raise CodecError("a compressed value needs level 5 (`dynamo cluster upgrade`)")
 
 

@@ -21,7 +21,7 @@ from dynamo.core.regions.region_config import RegionConfig, RegionId, decode_as
 FENCE: Final = REGIONS + b"fence/"
 _RESTORED: Final = FENCE + b"restored/"
 _REFUSED: Final = FENCE + b"refused/"
-_FENCED: Final = "serves no reads here, and takes no writes, since they would never cross"
+_FENCED_MESSAGE: Final = "serves no reads here, and takes no writes, since they would never cross"
 
 
 class Fence(msgspec.Struct, frozen=True):
@@ -72,7 +72,7 @@ class Fences:
             if refusing and answering.isdisjoint(others):
                 name = region_config.name_of(refusing)
                 found[share.prefix] = (
-                    f"{share} {_FENCED}:"
+                    f"{share} {_FENCED_MESSAGE}:"
                     f" {self.refusal_by(refusing)}. Send its clients to {name}, or go on alone with"
                     f" `dynamo region remove {name}` in {region_config.name}"
                 )
@@ -84,7 +84,7 @@ class Fences:
         for share in original.shares.values():
             if others := ", ".join(map(original.name_of, original.others(share))):
                 reason = (
-                    f"{share} {_FENCED}: this cluster is a"
+                    f"{share} {_FENCED_MESSAGE}: this cluster is a"
                     f" backup or clone of {original.name}, which shared it with {others}. Send its"
                     " clients there, or go on alone with `dynamo region unshare` here"
                 )

@@ -13,7 +13,7 @@ from dynamo.core.regions.region_config import RegionConfig
 from dynamo.core.reports.fields import Digest
 from dynamo.core.siblings import Context
 
-_TRIALS_MAX: Final = 20_000
+_CHECKSUM_TESTS_MAX: Final = 20_000
 """The most (actor, member) pairs whose checksum is tested for one clock; about 50 ms of work."""
 
 
@@ -67,18 +67,20 @@ class ActorNames:
     """Gives each actor of one key a readable name that is unique within that key."""
 
     def __init__(self, actors: Collection[Actor], origins: Origins) -> None:
-        tried = sorted(actors)[: _TRIALS_MAX // max(len(origins.members), 1)]
+        tried = sorted(actors)[: _CHECKSUM_TESTS_MAX // max(len(origins.members), 1)]
         self._nodes = {actor: origins.node_of(actor) for actor in tried}
         self._origins = origins
         self._actors_by_node = Counter(self._nodes.values())
-        self._actors_by_start = Counter(actor[:2] for actor in actors)
+        self._actor_counts_by_prefix = Counter(actor[:2] for actor in actors)
 
     def dot(self, dot: Dot) -> NamedDot:
         """The dot with the name of its actor, which must be one of this key's actors."""
         actor, node = dot.actor, self._nodes.get(dot.actor)
         name = node or self._origins.region_of(actor)
         if node is None or self._actors_by_node[node] > 1:
-            name += "#" + (actor[:2] if self._actors_by_start[actor[:2]] == 1 else actor).hex()
+            name += (
+                "#" + (actor[:2] if self._actor_counts_by_prefix[actor[:2]] == 1 else actor).hex()
+            )
         return NamedDot(name=name, node=node, actor=actor.hex(), counter=dot.counter)
 
     def clock(self, seen: Context) -> list[NamedDot]:

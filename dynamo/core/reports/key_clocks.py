@@ -34,7 +34,7 @@ class KeyClocks(Struct, frozen=True, kw_only=True):
     reached_primary: bool
 
 
-def named_state(
+def siblings_and_clock_of(
     state: Siblings, conflicts: Conflicts, origins: Origins, now_ms: int
 ) -> tuple[list[Sibling], list[Sibling], list[NamedDot]]:
     """The fields `siblings`, `hidden` and `clock` of `KeyClocks`. Large values are truncated."""

@@ -19,8 +19,8 @@ from dynamo.core.codec import (
     decode_siblings,
     decode_value,
     encode_context,
-    original_bytes,
     stamp_of,
+    uncompressed_bytes,
 )
 from dynamo.core.datatypes.as_objects import rendered
 from dynamo.core.datatypes.content import Content, ContentNode
@@ -202,7 +202,7 @@ def _sibling(
     value: Value, data: Encoded, bytes_max: int, now_ms: int, chunks: ChunkSource | None
 ) -> Sibling:
     members = None
-    size_bytes, datatype = original_bytes(data), ""
+    size_bytes, datatype = uncompressed_bytes(data), ""
     if value.datatype_state and (incarnations := to_version(value).incarnations):
         content = as_one(shown_of(incarnations, now_ms, now_ms)) or incarnations[-1]
         if is_chunked(content.root):

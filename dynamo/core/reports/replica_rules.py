@@ -27,7 +27,7 @@ def missing_replicas(seen: Evidence, outlook: QuorumOutlook) -> Iterator[Finding
                 _safety_text(seen),
                 said,
                 "Yes.",
-                _bring_back(seen),
+                _unreachable_advice(seen),
             )
         return
     n = min(short, key=lambda n: (min(seen.live[n]), n != usual, n))
@@ -85,7 +85,7 @@ def shared_machines(seen: Evidence) -> Iterator[Finding]:
             "No. If that machine fails, they are out of reach."
             if seen.away
             else "For trying things out, yes. If that machine fails, they are out of reach.",
-            _bring_back(seen) if seen.away else "Run nodes on three machines or more.",
+            _unreachable_advice(seen) if seen.away else "Run nodes on three machines or more.",
         )
 
 
@@ -96,7 +96,7 @@ def _cause(seen: Evidence, n: int) -> tuple[str, str]:
         seen.refilling, "lost its disk", "lost their disks"
     )
     if seen.away:
-        to_do = f"{_bring_back(seen)} What is missing follows by itself."
+        to_do = f"{_unreachable_advice(seen)} What is missing follows by itself."
         if 2 * len(seen.away) >= len(situation.nodes):
             to_do = f"Check the network first: {situation.me} may be cut off. {to_do}"
         return (f"{_away_text(seen)}, and {refills}" if refills else _away_text(seen)), to_do
@@ -109,7 +109,7 @@ def _cause(seen: Evidence, n: int) -> tuple[str, str]:
     return "Replicas have yet to be copied", "Follow the move with `dynamo cluster status`."
 
 
-def _bring_back(seen: Evidence) -> str:
+def _unreachable_advice(seen: Evidence) -> str:
     """The advice for unreachable nodes. It covers both a stopped node and a network failure.
 
     No node can distinguish the two cases.

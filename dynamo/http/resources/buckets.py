@@ -155,7 +155,9 @@ class BucketHandlers:
         if not self._buckets.exists(bucket := Bucket(target.bucket_type, target.bucket)):
             return NO_PATH
         count = await self._buckets.count(bucket, KEYS_TIMEOUT_MS / 1000, unsure := set[int]())
-        return with_stand_in_header(json_reply({"count": count, **_caveat(unsure)}), bool(unsure))
+        return with_stand_in_header(
+            json_reply({"count": count, **_stand_in_fields(unsure)}), bool(unsure)
+        )
 
     # -- lists -----------------------------------------------------------------------------------
 
@@ -219,12 +221,12 @@ class BucketHandlers:
             )
         except DynamoError as error:
             return json_reply(listing_failure(error))
-        head = json_bytes({**first, **_caveat(unsure), name: []}).removesuffix(b"]}")
+        head = json_bytes({**first, **_stand_in_fields(unsure), name: []}).removesuffix(b"]}")
         reply = HttpReply(200, JSON + VARY, b"%b%b]}" % (head, listed))
         return with_stand_in_header(reply, bool(unsure))
 
 
-def _caveat(unsure: set[int]) -> dict[str, int]:
+def _stand_in_fields(unsure: set[int]) -> dict[str, int]:
     return {"primaries": 0} if unsure else {}
 
 
@@ -282,7 +284,7 @@ async def _stream_pages(
     except DynamoError as error:
         yield json_bytes(listing_failure(error))
         return
-    yield json_bytes({name: [], **_caveat(unsure)})
+    yield json_bytes({name: [], **_stand_in_fields(unsure)})
 
 
 def listing_failure(error: DynamoError) -> Mapping[str, str]:

@@ -24,7 +24,7 @@ from dynamo.node.membership.lineage_tracker import LineageTracker
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.publisher import Publisher
 from dynamo.node.membership.removal import Removal
-from dynamo.node.membership.upgrade import Upgrade, own_program
+from dynamo.node.membership.upgrade import Upgrade, own_release_info
 from dynamo.node.membership.users import UserPublisher
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.part import HandlerTable
@@ -134,7 +134,7 @@ class Foundation:
         self.gate = MembershipGate(
             ctx, view, stores.refill, stores.engine, lock, tracker, disk=lambda: votes.disk_id
         )
-        program = partial(own_program, lock, level_max)
+        program = partial(own_release_info, lock, level_max)
         self.witnesses = Witnesses(view, stores.refill, self.gate)
         self.links = Links(ctx, view, self.gate, wire, tracker.lineage, program)
         self._publisher = Publisher(view, self._facts, self.links.gossip)

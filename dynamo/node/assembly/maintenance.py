@@ -12,7 +12,7 @@ from dynamo.core.backups import window_s
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.chunks.head_hints import HeadHints
+from dynamo.node.extensions.chunks.head_hints import CollectionHints
 from dynamo.node.extensions.chunks.pulled_heads import PulledHeads
 from dynamo.node.extensions.chunks.upkeep import ChunkUpkeep
 from dynamo.node.extensions.space.evictor import Evictor
@@ -87,7 +87,7 @@ class Maintenance:
         heads = PulledHeads(ctx, stores.objects, chunks, send)
         self.puller = StatePuller(ctx, stores.objects, send, heads.merge)
         chunks.on_pulled = self.puller.count_chunks
-        head_hints = HeadHints(ctx, view, stores, replica, chunks, send)
+        head_hints = CollectionHints(ctx, view, stores, replica, chunks, send)
         self.handoff = Handoff(
             ctx,
             view,

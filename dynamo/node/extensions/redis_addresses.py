@@ -55,7 +55,10 @@ class RedisAddresses(Part):
         self._rounds = 0
 
     def handlers(self) -> Handlers:
-        return {AskRedisAddress: answered_by(self._answer), WithdrawRedisAddress: self._forget}
+        return {
+            AskRedisAddress: answered_by(self._answer),
+            WithdrawRedisAddress: self._on_address_withdrawn,
+        }
 
     def jobs(self) -> Mapping[str, Job]:
         return {"Redis addresses": self._step} if self._own else {}
@@ -74,7 +77,7 @@ class RedisAddresses(Part):
             requests = dict.fromkeys(sorted(self._view.reachable), WithdrawRedisAddress())
             await call_all(self._send, requests, INTERVAL_S)
 
-    def _forget(self, _: WithdrawRedisAddress, asked: IncomingCall) -> None:
+    def _on_address_withdrawn(self, _: WithdrawRedisAddress, asked: IncomingCall) -> None:
         self._peer_addresses.pop(asked.node, None)
         self._last_asked_round.pop(asked.node, None)
         for withdrawn in self.on_withdrawal:

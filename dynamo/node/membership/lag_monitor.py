@@ -33,7 +33,7 @@ LEASE_S: Final = 4.0
 BUSY_S: Final = 0.1
 """If a check runs this late, it marks no node as lagging: a busy event loop inflates all delays."""
 
-_PROBE: Final = (DeleteRow(Table.META, b"probe"),)
+_DISK_PROBE_BATCH: Final = (DeleteRow(Table.META, b"probe"),)
 """A write that changes nothing, committed only to measure the disk's flush latency."""
 
 
@@ -55,7 +55,7 @@ class LagMonitor(Part):
         self._clock_s = ctx.clock_s
         self._detector = LagDetector()
         self._delays_s: dict[NodeId, float | None] = {}
-        self._told_at_s: dict[NodeId, float] = {}
+        self._peer_reported_at_s: dict[NodeId, float] = {}
 
     def handlers(self) -> Handlers:
         return {CompareDelay: self._answer}
@@ -72,7 +72,7 @@ class LagMonitor(Part):
         await asyncio.sleep(CHECK_INTERVAL_S)
         now_s, was_lagging = self._clock_s(), detector.is_lagging
         for node in sorted(view.lagging - {view.me}):
-            self._note(node, is_lagging=now_s - self._told_at_s[node] < LEASE_S)
+            self._note(node, is_lagging=now_s - self._peer_reported_at_s[node] < LEASE_S)
         delay_s = self._delay_s() if was_lagging or now_s - due_s < BUSY_S else 0.0
         if view.level < CompareDelay.level or not (was_lagging or delay_s > DELAY_S_MAX):
             detector.check(delay_s, (), now_s)
@@ -94,10 +94,10 @@ class LagMonitor(Part):
     def _probe_disk(self) -> None:
         """Commit a no-op if the disk is idle, so that its measured latency stays current."""
         if not self._engine.queued_bytes:
-            self._engine.commit(_PROBE, lambda _error: None)
+            self._engine.commit(_DISK_PROBE_BATCH, lambda _error: None)
 
     def _answer(self, request: CompareDelay, asked: IncomingCall) -> None:
-        self._told_at_s[asked.node] = self._clock_s()
+        self._peer_reported_at_s[asked.node] = self._clock_s()
         self._note(asked.node, is_lagging=request.is_lagging)
         self._probe_disk()
         asked.respond(Delay(round(1000 * self._delay_s())))

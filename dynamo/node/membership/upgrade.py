@@ -44,7 +44,7 @@ PREPARE_S_MAX = 5.0
 RETRY_S = 1.0
 
 
-def own_program(level_lock: LevelLock, level_max: int) -> Program:
+def own_release_info(level_lock: LevelLock, level_max: int) -> Program:
     """This node's version and levels, as it states them in handshakes."""
     return Program(VERSION, level_max, level_lock.level)
 
@@ -104,7 +104,7 @@ class Upgrade(Part):
 
     def program(self) -> Program:
         """This node's release version and feature levels."""
-        return own_program(self._lock, self.level_max)
+        return own_release_info(self._lock, self.level_max)
 
     def programs(self) -> dict[NodeId, Program | None]:
         """The program of each member, this one included; None if it is not connected."""

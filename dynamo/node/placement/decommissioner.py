@@ -25,7 +25,7 @@ from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.partition_pages import root_of
 from dynamo.rpc.messages.base import Done, Request
-from dynamo.rpc.messages.chunks import HintHead
+from dynamo.rpc.messages.chunks import StoreCollectionHint
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.hints.hint_format import HintRow
 
@@ -128,7 +128,7 @@ class Decommissioner(Part):
                 return
             request: Request[Done] = ReplicaPut(key, state, "" if node == target else target)
             if node != target and roots_of(state):
-                request = HintHead(key, state, target)
+                request = StoreCollectionHint(key, state, target)
             with contextlib.suppress(DynamoError):  # the next node is asked
                 await call(self._send, node, request, self._call_timeout_s)
                 missing = 0 if node == target else missing - 1

@@ -58,14 +58,14 @@ BATCH_BYTES = 2**20
 UNIT_HINTS = 8
 """This many small hints are one unit of the pacer, since they share a message and a commit."""
 
-HEADS_AT_ONCE = 8
+COLLECTION_HINTS_AT_ONCE = 8
 """Maximum number of large collections that are being sent to one target."""
 
 WAITERS_MAX = 100
 """Maximum number of callers that wait for hints to be delivered."""
 
 
-DeliverHead = Callable[[NodeId, NodeId, bytes], Awaitable[None]]
+DeliverCollectionHint = Callable[[NodeId, NodeId, bytes], Awaitable[None]]
 """Delivers a hint whose state refers to chunks. Arguments: receiver, target, encoded key."""
 
 
@@ -107,7 +107,7 @@ class Handoff(Part):
         stores: Stores,
         is_serving: Callable[[], bool],
         send: Send,
-        deliver_head: DeliverHead,
+        deliver_collection_hint: DeliverCollectionHint,
     ) -> None:
         """Prepare the deliveries; `step` starts them.
 
@@ -117,12 +117,12 @@ class Handoff(Part):
             stores: this node's data.
             is_serving: whether this node accepts requests.
             send: sends a request to a node, batching the writes of one event loop iteration.
-            deliver_head: delivers the hint of a large collection.
+            deliver_collection_hint: delivers the hint of a large collection.
         """
         self._view = view
         self._hints = stores.hints
         self._send = send
-        self._deliver_head = deliver_head
+        self._deliver_collection_hint = deliver_collection_hint
         self._pacer = ctx.pacer
         self._tasks = ctx.tasks
         self._counters = ctx.counters
@@ -131,7 +131,7 @@ class Handoff(Part):
         self._interval_s = ctx.config.handoff_interval_s
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._active_targets: set[NodeId] = set()
-        self._head_targets: set[NodeId] = set()
+        self._collection_hint_targets: set[NodeId] = set()
         # The sequence number after which the next round for a target begins, if not at the start.
         self._next: dict[NodeId, int] = {}
         self._waiters = 0
@@ -246,7 +246,7 @@ class Handoff(Part):
             end(_Outcome.SKIPPED)
             return
         if roots_of(state):
-            self._begin_heads(target)
+            self._begin_collection_hints(target)
             end(_Outcome.SKIPPED)
             return
         outcomes: list[_Outcome] = []
@@ -269,13 +269,15 @@ class Handoff(Part):
         for node in receivers:
             self._send(node, request, self._replica_timeout_s, on_reply)
 
-    def _begin_heads(self, target: NodeId) -> None:
-        if target not in self._head_targets:
+    def _begin_collection_hints(self, target: NodeId) -> None:
+        if target not in self._collection_hint_targets:
             with contextlib.suppress(Overloaded):  # the next step tries again
-                self._tasks.spawn(self._deliver_heads(target), f"large collections for {target}")
-                self._head_targets.add(target)
+                self._tasks.spawn(
+                    self._deliver_collection_hints(target), f"large collections for {target}"
+                )
+                self._collection_hint_targets.add(target)
 
-    async def _deliver_heads(self, target: NodeId) -> None:
+    async def _deliver_collection_hints(self, target: NodeId) -> None:
         """Try once to deliver each hint of a large collection, while `target` can be reached."""
         rows = self._hints.rows_of(target)
 
@@ -291,9 +293,9 @@ class Handoff(Part):
                     _outcome_of(target, error)
 
         try:
-            await asyncio.gather(*(work() for _ in range(HEADS_AT_ONCE)))
+            await asyncio.gather(*(work() for _ in range(COLLECTION_HINTS_AT_ONCE)))
         finally:
-            self._head_targets.discard(target)
+            self._collection_hint_targets.discard(target)
 
     async def _deliver_with_chunks(self, target: NodeId, key: bytes) -> None:
         state, receivers = self._hints.get(target, key), self._receivers(target, key)
@@ -301,7 +303,7 @@ class Handoff(Part):
             return
         for node in receivers:
             await self._pacer.admit()
-            await self._deliver_head(node, target, key)
+            await self._deliver_collection_hint(node, target, key)
         self._counters.hints_rehomed += receivers != (target,)
         self._hints.drop(target, key, state, _dropped)
 

@@ -126,7 +126,7 @@ class Replica(Part):
         self._counters.vnode_puts += 1
         if request.stands_in_for:
             primary = _primary_of(request)
-            _check_is_whole(request.state)
+            _check_has_no_chunks(request.state)
             self._hints.merge(primary, request.key, request.state, self._wall_ms(), stored)
             return
         try:
@@ -151,7 +151,7 @@ class Replica(Part):
             HintsFull: there is no space.
             StorageError: the disk cannot be read, or the state refers to chunks.
         """
-        _check_is_whole(state)
+        _check_has_no_chunks(state)
         self._hints.growth_bytes(stands_in_for, key, state)
 
     def outcome(self, error: DynamoError | None) -> Done | DynamoError:
@@ -304,7 +304,7 @@ class Replica(Part):
         return found, found[-1][0] if more else b""
 
 
-def _check_is_whole(state: bytes) -> None:
+def _check_has_no_chunks(state: bytes) -> None:
     """Refuse to be a stand-in for a large collection, since this node lacks its older chunks."""
     if roots_of(state):
         refusal = StorageError("only its primaries can store a large collection")

@@ -72,7 +72,7 @@ class Stores(Part):
         self.objects = ObjectStore(engine, partition_of, ctx.rng, companions, owner)
         self.objects.is_flushed = view.generations.is_flushed
         self.objects.unverified.may_store = lambda: view.level >= Feature.UNVERIFIED_KEYS.level
-        view.on_change.append(self._follow_level)
+        view.on_change.append(self._apply_feature_level)
         self.hints = HintStore(
             engine,
             partition_of,
@@ -87,7 +87,7 @@ class Stores(Part):
             engine, view, has_anti_entropy=ctx.config.anti_entropy, on_begin=self.inflow.note
         )
 
-    def _follow_level(self, _fact: Fact) -> None:
+    def _apply_feature_level(self, _fact: Fact) -> None:
         if self._view.level >= Feature.SHORT_RECORDS.level:
             self.objects.shortened = (_REDIS_KEY_PREFIX,)
 

@@ -160,8 +160,8 @@ class TombstoneCollector(Part):
     """Collects the tombstones of the partitions that this node owns.
 
     Attributes:
-        other_proofs: callbacks that return, for an encoded key with copies in other regions, the
-            protocol that decides when its tombstone is safe to collect; else None.
+        cross_region_proofs: callbacks that return, for an encoded key with copies in other
+            regions, the protocol that decides when its tombstone is safe to collect; else None.
         waiting_for: for each such protocol, how many keys still waited for it after the last pass.
     """
 
@@ -188,7 +188,7 @@ class TombstoneCollector(Part):
             questions: makes the questions about keys of some partitions.
             allowance: the minimum rate, whatever the pacer allows.
         """
-        self.other_proofs: list[Callable[[bytes], Proof | None]] = []
+        self.cross_region_proofs: list[Callable[[bytes], Proof | None]] = []
         self.waiting_for = Counter[Proof | None]()
         self._view = view
         self._store = store
@@ -308,7 +308,7 @@ class TombstoneCollector(Part):
             await finish(proof)
 
     def _proof_of(self, key: bytes) -> Proof | None:
-        for proof_of in self.other_proofs:
+        for proof_of in self.cross_region_proofs:
             if (proof := proof_of(key)) is not None:
                 return proof
         return None

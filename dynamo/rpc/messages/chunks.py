@@ -90,7 +90,7 @@ class ReadChunks(Request[ChunksHeld]):
 
 
 @request(217, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=5)
-class HintHead(Request[Done]):
+class StoreCollectionHint(Request[Done]):
     """Stores a large collection's root record, without its chunks, as a hint for `target`.
 
     It is sent only for a write that a quorum has acknowledged.

@@ -4,7 +4,7 @@ from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Reply, Request, r
 
 
 @reply(231)
-class KeySpace(Reply):
+class SpaceForKey(Reply):
     """How large a key can become at a replica. All sizes are `content_bytes`.
 
     Attributes:
@@ -21,14 +21,14 @@ class KeySpace(Reply):
 
 
 @request(230, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=5)
-class ReadSpace(Request[KeySpace]):
+class ReadSpace(Request[SpaceForKey]):
     """Asks a replica how much space it has for `key`, an encoded key."""
 
     key: bytes
 
 
 @request(232, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=5)
-class OpenReserve(Request[Done]):
+class AllowDiskReserve(Request[Done]):
     """Lets the writes of an encoded key use the replica's disk reserve for a short time.
 
     It is sent before a removal is retried that failed for lack of space.

@@ -337,7 +337,7 @@ class KeyChunks:
     def commit(self, batch: ChunkBatch, on_done: OnCommit) -> None:
         """Commit a batch without a head. Raises `Overloaded`."""
         operations = self.operations(batch)
-        if self._table.space.is_reserve_open(self.storage_key):
+        if self._table.space.is_reserve_allowed(self.storage_key):
             operations = RemovalBatch(operations)
         self._table.engine.commit(operations, partial(self.ended, batch, on_done))
         self.queued(batch)

@@ -20,7 +20,7 @@ from chaos.model import links
 from chaos.model.faults import ClockOff, Cut, Disturbed, Killed, Paused
 from chaos.model.links import CutKind, Link, Stream
 from chaos.simulation.application import CLIENT, application
-from chaos.simulation.faults import WorldFaults
+from chaos.simulation.faults import FaultApplier
 from chaos.simulation.front_ends import redis_url, serve_clients, url
 from chaos.simulation.loop import simulate
 from chaos.simulation.seal import Escaped
@@ -137,7 +137,7 @@ def cut(ways, kind=CutKind.DROP):
 @pytest.mark.parametrize("kind", list(CutKind))
 def test_a_client_beside_a_node_is_on_its_side(kind):
     async def program(world, app):
-        async with WorldFaults(world).broken(cut(links.isolate("n1", world.names), kind)):
+        async with FaultApplier(world).broken(cut(links.isolate("n1", world.names), kind)):
             assert await status("n2") == 200
             with app.beside("n1"):
                 assert await status("n1") == 200
@@ -161,7 +161,7 @@ RESET = {Link(CLIENT, "n1"): [links.reset_peer(Stream.DOWNSTREAM)]}
 )
 def test_a_write_whose_reply_is_lost_is_stored(fault, error):
     async def program(world, app):
-        async with WorldFaults(world).broken(fault):
+        async with FaultApplier(world).broken(fault):
             assert await status("n1", "PUT", "/buckets/b/keys/k") is error
         assert await status("n1", path="/buckets/b/keys/k") == 200
 
@@ -170,7 +170,7 @@ def test_a_write_whose_reply_is_lost_is_stored(fault, error):
 
 def test_faults_overlap_and_end():
     async def program(world, app):
-        faults = WorldFaults(world)
+        faults = FaultApplier(world)
         async with faults.broken(Paused(node="n1")):
             async with faults.broken(Killed(nodes=("n1",))):
                 assert await status("n1") is aiohttp.ClientConnectorError

@@ -10,7 +10,7 @@ import redis.asyncio as redis
 
 from chaos.errors import SettingError
 from chaos.search.cases import parse_replay
-from chaos.search.control import WorldControl
+from chaos.search.control import SimulatedFaultControl
 from chaos.search.report import WHY_RUNS_DIFFER, failure_report
 from chaos.search.running import Hang, run_once
 from chaos.search.search import Search, SearchSettings
@@ -196,7 +196,7 @@ def test_an_error_that_nobody_retrieves_fails_the_run(where):
 
 
 def test_nodes_that_do_not_recover_are_not_blamed_on_the_application(monkeypatch):
-    monkeypatch.setattr(WorldControl, "_are_hints_delivered", lambda _: False)
+    monkeypatch.setattr(SimulatedFaultControl, "_are_hints_delivered", lambda _: False)
 
     async def test(cluster):
         async with cluster.client("n1") as client:

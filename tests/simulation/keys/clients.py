@@ -166,7 +166,7 @@ class KeyClients(FeatureClients):
         return is_ready and machine.changed_s < since_s
 
     async def judge(self):
-        evicts_from_s = self.world.short_since_s if self.plan.keys.evicts else math.inf
+        evicts_from_s = self.world.short_of_space_since_s if self.plan.keys.evicts else math.inf
         for key in self.judged:
             key.evicts_from_s = evicts_from_s
             await key.read_at_last()

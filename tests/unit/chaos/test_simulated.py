@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from chaos.checkers import primaries
 from chaos.cli import main
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.half_split import OF_PRIMARIES, SIDES, halves
+from chaos.experiments.half_split import PRIMARY_QUORUM, SIDES, halves
 from chaos.experiments.measuring import as_the_ring_says
 from chaos.model.faults import Killed, Scheduled
 from chaos.model.findings import Verdict
@@ -56,7 +56,7 @@ def split(*modes):
 
 @pytest.mark.slow
 def test_flows_of_one_seed_get_the_same_requests_and_fare_as_predicted(tmp_path):
-    modes = STRICT, Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW), OF_PRIMARIES
+    modes = STRICT, Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW), PRIMARY_QUORUM
     trial, broken = simulated(split(*modes), tmp_path, as_the_ring_says)
     assert not broken
     homes = {(one.bucket, one.key): one.primaries for one in trial.head.placements}
@@ -75,7 +75,7 @@ def test_flows_of_one_seed_get_the_same_requests_and_fare_as_predicted(tmp_path)
 @pytest.mark.slow
 def test_a_node_that_counts_stand_ins_as_primaries_is_convicted(tmp_path):
     with BUGS["counts_stand_ins_as_primaries"]():
-        _, broken = simulated(split(OF_PRIMARIES), tmp_path)
+        _, broken = simulated(split(PRIMARY_QUORUM), tmp_path)
     assert primaries.RULE in broken
 
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from chaos.model.values import incompressible
 from dynamo.core import codec
-from dynamo.core.codec import decode_value, encode_siblings, encode_value, original_bytes
+from dynamo.core.codec import decode_value, encode_siblings, encode_value, uncompressed_bytes
 from dynamo.core.compression import BODY_BYTES_MAX, BODY_BYTES_MIN, RATIO_MAX
 from dynamo.core.conflicts import apply_policy
 from dynamo.core.dumps.states import checked_states
@@ -49,7 +49,7 @@ def with_body(frame, size_bytes):
 def test_every_reader_sees_in_a_compressed_value_what_it_sees_in_the_plain_one(value):
     plain, small = encode_value(value), encode_value(value, compress=True)
     assert decode_value(small) == decode_value(memoryview(small)) == value
-    assert len(small) <= original_bytes(small) == len(plain) <= RATIO_MAX * len(small)
+    assert len(small) <= uncompressed_bytes(small) == len(plain) <= RATIO_MAX * len(small)
     for read in (codec.is_tombstone, codec.is_of_level_2, codec.split_value):
         assert read(small) == read(plain)
     for read in (codec.written_death_ms, codec.index_entries, codec.is_plain):
@@ -84,7 +84,7 @@ def test_only_what_pays_is_compressed(body, pays):
 @given(st.integers(0, len(SMALL)), st.integers(0, 4), st.binary(max_size=4))
 def test_damage_raises_only_codec_errors(at, count, noise):
     damaged = SMALL[:at] + noise + SMALL[at + count :]
-    assert original_bytes(damaged) >= len(damaged)
+    assert uncompressed_bytes(damaged) >= len(damaged)
     with contextlib.suppress(CodecError):
         assert len(decode_value(damaged).body) <= RATIO_MAX * len(damaged)
 

@@ -145,7 +145,7 @@ async def test_a_stopping_node_answers_what_has_arrived_and_closes(monkeypatch):
 
 async def test_a_stopping_node_closes_after_a_reply_but_not_within_a_transaction(monkeypatch):
     monkeypatch.setattr(clients, "GRACE_S", 600.0)
-    monkeypatch.setattr(connection, "FINISH_S", 0.0)
+    monkeypatch.setattr(connection, "SHUTDOWN_GRACE_S", 0.0)
     async with front_end() as at:
         await at.talk.ask("PING")
         draining = asyncio.create_task(at.clients.drain())
@@ -158,7 +158,7 @@ async def test_a_stopping_node_closes_after_a_reply_but_not_within_a_transaction
 async def test_a_transaction_that_is_left_open_does_not_hold_up_a_stop(monkeypatch):
     monkeypatch.setattr(clients, "GRACE_S", 0.01)
     monkeypatch.setattr(clients, "STOP_S_MAX", 600.0)
-    monkeypatch.setattr(connection, "FINISH_S", 0.01)
+    monkeypatch.setattr(connection, "SHUTDOWN_GRACE_S", 0.01)
     async with front_end() as at:
         await at.talk.ask("MULTI")
         await asyncio.wait_for(at.clients.drain(), 5)

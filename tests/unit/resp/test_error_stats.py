@@ -1,7 +1,7 @@
 """No refusal is invisible: errors are counted, and refusals are logged and reported."""
 
 from dynamo.core.reports.evidence import Tone
-from dynamo.resp.error_stats import CODES_MAX, LOGGED_MAX, ErrorStats
+from dynamo.resp.error_stats import CODES_MAX, LOGGED_REFUSALS_MAX, ErrorStats
 from tests.unit.resp.talk import front_end
 
 TWO_KEYS = ("EVAL", "return 1", 2, "a", "b")
@@ -56,4 +56,4 @@ def test_invented_codes_and_commands_fill_neither_memory_nor_log(caplog):
         stats.count(b"-%c%c x\r\n" % (65 + number // 26, 65 + number % 26))
         stats.count(b"-UNSUPPORTED \xff\r\n", f"command{number}")
     assert (len(stats.by_code), stats.by_code.total()) == (CODES_MAX, 600)
-    assert len(refusals(caplog)) == LOGGED_MAX
+    assert len(refusals(caplog)) == LOGGED_REFUSALS_MAX

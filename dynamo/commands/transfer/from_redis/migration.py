@@ -168,7 +168,7 @@ class Migration:
         progress = ProgressLine(doing, total)
 
         def entries(database: int) -> Iterator[ImportEntry]:
-            for held in map(self._in_chunks, self._source.keys(database, self._limits)):
+            for held in map(self._chunked_if_too_large, self._source.keys(database, self._limits)):
                 count = next(counted)
                 progress.update(min(count, total), count)
                 if isinstance(held, Unfit):
@@ -186,7 +186,7 @@ class Migration:
 
         return ((database, entries(database)) for database in self._sizes)
 
-    def _in_chunks(self, held: SourceKey | Unfit) -> SourceKey | Unfit:
+    def _chunked_if_too_large(self, held: SourceKey | Unfit) -> SourceKey | Unfit:
         """Convert a collection to a chunked one if it was read whole but exceeds the size limit."""
         if isinstance(held, Unfit) or held.large or isinstance(held.value, bytes):
             return held

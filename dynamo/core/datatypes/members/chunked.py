@@ -41,7 +41,7 @@ NAMED_MAX: Final = 30_000
 
 _CHANGE_STEPS: Final = 10
 # The most looked-up members that `end_name` scans. With more, it flushes them first.
-_OPEN_MAX: Final = 128
+_SCANNED_MEMBERS_MAX: Final = 128
 _CLAIMED, _CONTESTED = b"\0", b"\1"
 _DOUBLE: Final = struct.Struct(">d")
 _SIGN, _ALL_BITS = 2**63, 2**64 - 1
@@ -74,7 +74,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         # The trie key and stored value of each member that was looked up.
         self._stored: dict[bytes, tuple[bytes, bytes | None]] = {}
         # How many of the first, and of the last, stored members are known to be in `_open`.
-        self._open_at_ends = [0, 0]
+        self._loaded_counts_at_ends = [0, 0]
 
     @property
     def is_outline(self) -> bool:
@@ -158,17 +158,17 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         Unlike access by rank, this needs no `flush`, so a series of pushes and pops builds new
         chunks only once.
         """
-        if len(self._open) > _OPEN_MAX:
+        if len(self._open) > _SCANNED_MEMBERS_MAX:
             self.flush()
         names = [name for name, node in self._open.items() if node is not None]
         count = trie.count_of(root := self._tries.members)
-        while (skipped := self._open_at_ends[at_end]) < count:
+        while (skipped := self._loaded_counts_at_ends[at_end]) < count:
             rank = count - 1 - skipped if at_end else skipped
             name, _ = next(trie.items_from(self.forest, root, rank))
             if name not in self._open:
                 names.append(name)
                 break
-            self._open_at_ends[at_end] += 1
+            self._loaded_counts_at_ends[at_end] += 1
         return max(names) if at_end else min(names)
 
     def indexed(self, prefix: bytes) -> list[bytes]:
@@ -223,7 +223,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         new_index = yield from edit_steps(forest, tries.index, index)
         self._tries = Tries(new_members, new_index, tries.origin)
         self._open, self._stored, self._is_all_loaded, self.held_bytes = {}, {}, False, 0
-        self._open_at_ends = [0, 0]
+        self._loaded_counts_at_ends = [0, 0]
 
     def _index_keys(self, name: bytes, node: ContentNode) -> list[bytes]:
         if self.kind is Kind.ZSET:

@@ -44,7 +44,7 @@ SHORT_ROUND_S: Final = 1.0
 Few chunks were written during so short a round, so a client's write can wait for their copy.
 """
 
-STEADY_FACTOR: Final = 1.25
+STEADY_ROUND_TIME_RATIO: Final = 1.25
 """New replicas also count as caught up if two successive rounds' times are within this factor.
 
 Further copy rounds would not shrink the backlog.
@@ -56,15 +56,15 @@ FAILED_ROUNDS_MAX: Final = 20
 The partition then no longer blocks the queued moves of others, and reports why it is stuck.
 """
 
-_UNIT_KEYS: Final = 16  # collections per pacer unit; checking them takes about 1 ms
+_KEYS_PER_PACER_UNIT: Final = 16  # collections per pacer unit; checking them takes about 1 ms
 
 
 @dataclass(slots=True)
-class _Rounds:
-    """The copy progress of one partition. Its `targets` count as caught up until `caught_up_s`."""
+class _PrecopyProgress:
+    """The progress of copying one partition's chunks to `targets`, its new replicas."""
 
     targets: Replicas
-    caught_up_s: float = -math.inf
+    caught_up_until_s: float = -math.inf
     last_s: float = math.inf
     failures: int = 0
 
@@ -81,7 +81,7 @@ class ChunksAheadOfMoves(Part):
         self._copier = copier
         self._pacer = ctx.pacer
         self._clock_s = ctx.clock_s
-        self._rounds: dict[int, _Rounds] = {}
+        self._rounds: dict[int, _PrecopyProgress] = {}
         self._changed = asyncio.Event()
         view.on_placement.append(self._changed.set)
 
@@ -94,7 +94,7 @@ class ChunksAheadOfMoves(Part):
             partition
             for partition, rounds in self._rounds.items()
             if self._is_due(partition, rounds.targets)
-            and (self._clock_s() < rounds.caught_up_s or rounds.failures >= FAILED_ROUNDS_MAX)
+            and (self._clock_s() < rounds.caught_up_until_s or rounds.failures >= FAILED_ROUNDS_MAX)
         )
         return ChunkProgress(frozenset(self._partitions_with_chunks()), frozenset(sent))
 
@@ -127,7 +127,7 @@ class ChunksAheadOfMoves(Part):
         for partition in self._partitions_with_chunks():
             targets = placement.targets.get(partition, ())
             if partition not in self._rounds and self._is_due(partition, targets):
-                rounds = self._rounds[partition] = _Rounds(targets)
+                rounds = self._rounds[partition] = _PrecopyProgress(targets)
                 try:
                     while self._is_due(partition, targets):
                         await self._round(partition, rounds)
@@ -137,25 +137,25 @@ class ChunksAheadOfMoves(Part):
                 return
         await asyncio.sleep(ROUND_PAUSE_S)
 
-    async def _round(self, partition: int, rounds: _Rounds) -> None:
+    async def _round(self, partition: int, rounds: _PrecopyProgress) -> None:
         began_s = self._clock_s()
         try:
             for storage_key in self._collections(partition):
                 if not self._is_due(partition, rounds.targets):
                     return
                 await self._send(partition, storage_key, rounds)
-                await self._pacer.admit(1 / _UNIT_KEYS)
+                await self._pacer.admit(1 / _KEYS_PER_PACER_UNIT)
                 await asyncio.sleep(0)
         except DynamoError as error:
             log.debug("chunks were not sent ahead of a move", extra={"reason": str(error)})
-            rounds.caught_up_s, rounds.failures = -math.inf, rounds.failures + 1
+            rounds.caught_up_until_s, rounds.failures = -math.inf, rounds.failures + 1
             return
         took_s, before_s = self._clock_s() - began_s, rounds.last_s
-        is_steady = max(took_s, before_s) < STEADY_FACTOR * min(took_s, before_s)
-        rounds.caught_up_s, rounds.last_s, rounds.failures = -math.inf, took_s, 0
+        is_steady = max(took_s, before_s) < STEADY_ROUND_TIME_RATIO * min(took_s, before_s)
+        rounds.caught_up_until_s, rounds.last_s, rounds.failures = -math.inf, took_s, 0
         if took_s < SHORT_ROUND_S or is_steady:
-            next_s = max(SHORT_ROUND_S, STEADY_FACTOR * took_s)
-            rounds.caught_up_s = self._clock_s() + ROUND_PAUSE_S + next_s
+            next_s = max(SHORT_ROUND_S, STEADY_ROUND_TIME_RATIO * took_s)
+            rounds.caught_up_until_s = self._clock_s() + ROUND_PAUSE_S + next_s
 
     def _collections(self, partition: int) -> Iterator[bytes]:
         """Yield the storage keys in a partition that have chunks, with one seek per key."""
@@ -170,7 +170,7 @@ class ChunksAheadOfMoves(Part):
                 yield storage_key
                 start = after_prefix(row_prefix(storage_key))
 
-    async def _send(self, partition: int, storage_key: bytes, rounds: _Rounds) -> None:
+    async def _send(self, partition: int, storage_key: bytes, rounds: _PrecopyProgress) -> None:
         """Send a key's chunks to its new replicas, unless they all fit into one message."""
         if (key := self._objects.key_of(storage_key)) is None:
             return

@@ -22,11 +22,11 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
-from dynamo.rpc.messages.chunks import HintHead, Pace
+from dynamo.rpc.messages.chunks import Pace, StoreCollectionHint
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
 
 
-class HeadHints(Part):
+class CollectionHints(Part):
     """Stores the hints of large collections, and delivers them on behalf of `Handoff`."""
 
     def __init__(
@@ -47,11 +47,11 @@ class HeadHints(Part):
         self._timeout_s = ctx.config.replica_timeout_s
 
     def handlers(self) -> Handlers:
-        return {HintHead: self._keep}
+        return {StoreCollectionHint: self._keep}
 
-    def _keep(self, request: HintHead, asked: IncomingCall) -> None:
+    def _keep(self, request: StoreCollectionHint, asked: IncomingCall) -> None:
         if asked.node == self._view.me:
-            self._view.require(Feature.HEAD_HINTS)
+            self._view.require(Feature.LARGE_COLLECTION_HINTS)
         if not is_node_id(request.target):
             raise BadRequest(f"{request.target!r:.80} is not a valid node id")
         self._replica.check_takes_writes()
@@ -110,14 +110,14 @@ class HeadHints(Part):
                 raise NotReady(f"only {primary} may hold the write of a hint")
         # No primary has the hinted version of the collection any more, so its chunks are lost.
         # Siblings in the hint that need no chunks are intact, so only those are delivered.
-        return state.merge(_without_heads(hint)), held
+        return state.merge(_without_large_collections(hint)), held
 
 
 def _has_answered(reply: CopyHeld | DynamoError | None) -> bool:
     return isinstance(reply, CopyHeld | Corrupted)
 
 
-def _without_heads(state: Siblings) -> Siblings:
+def _without_large_collections(state: Siblings) -> Siblings:
     """The entries of a state that have live values and do not refer to chunks."""
     entries = state.entries.items()
     return Siblings({a: one for a, one in entries if one[1] and not roots_in(Siblings({a: one}))})

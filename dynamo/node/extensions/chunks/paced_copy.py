@@ -16,7 +16,7 @@ from dynamo.node.sync.state_puller import PAUSE_S_MAX, UNIT_BYTES, charge_ms, st
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, Pace, ReadChunks
 
-PIN_S: Final = int(1.5 * PAUSE_S_MAX)
+PACED_PIN_S_MIN: Final = int(1.5 * PAUSE_S_MAX)
 """The minimum time for which a rate-limited copy pins its chunks: longer than any pause."""
 
 
@@ -30,14 +30,14 @@ class PacedCopy:
         self._ctx = ctx
         self._pace = pace
         self._on_pulled = on_pulled if pace else None
-        self._hurried = asyncio.Event()
+        self._rate_limit_lifted = asyncio.Event()
         self._pause_ms = 0
         self._is_source_pinned = False
 
     def hurry(self) -> None:
         """Lift the rate limit, because a client is waiting for this copy."""
         self._pace = Pace.NONE
-        self._hurried.set()
+        self._rate_limit_lifted.set()
 
     async def read(
         self, source: Callable[[ReadChunks], Awaitable[ChunksHeld]], request: ReadChunks
@@ -48,7 +48,7 @@ class PacedCopy:
             request = replace(
                 request,
                 bytes_max=min(request.bytes_max, burst_bytes),
-                pin_s=request.pin_s and max(request.pin_s, PIN_S),
+                pin_s=request.pin_s and max(request.pin_s, PACED_PIN_S_MIN),
                 pace=self._pace,
             )
         held = await source(request)
@@ -64,9 +64,11 @@ class PacedCopy:
     ) -> ChunksWanted:
         """Store a page at the receiver, then pause. The pacer adds a skipped pause to the next."""
         pause_s, self._pause_ms = min(self._pause_ms / 1000, PAUSE_S_MAX), 0
-        wanted = await receiver(replace(page, pin_s=max(page.pin_s, PIN_S)) if pause_s else page)
+        wanted = await receiver(
+            replace(page, pin_s=max(page.pin_s, PACED_PIN_S_MIN)) if pause_s else page
+        )
         # After the last page only a receiver pauses. A sender must send the key's root record
         # without delay, so it pauses before its next key instead.
         if pause_s and (self._on_pulled if wanted.is_complete else self._is_source_pinned):
-            await woken(self._hurried, pause_s)
+            await woken(self._rate_limit_lifted, pause_s)
         return wanted

@@ -98,7 +98,7 @@ class ChunkUpkeep(Part):
             self._checks_at_s = now_s + CHECK_S
             for chunks in [*store.busy.values()]:
                 for roots, pin in [*chunks.pins.items()]:
-                    if pin.until_s <= now_s and not self._is_awaited(chunks, pin):
+                    if pin.until_s <= now_s and not self._pin_awaits_root_record(chunks, pin):
                         chunks.unpin(roots)
         slices: list[asyncio.Event] = []
         while store.with_garbage and len(slices) < SLICES_AT_ONCE:
@@ -109,7 +109,7 @@ class ChunkUpkeep(Part):
         for ended in slices:
             await ended.wait()
 
-    def _is_awaited(self, chunks: KeyChunks, pin: Pin) -> bool:
+    def _pin_awaits_root_record(self, chunks: KeyChunks, pin: Pin) -> bool:
         """Whether a pin protects chunks that were copied here ahead of their key's root record.
 
         Only the latest copy and unfinished copies count. Such a pin is kept until the partition

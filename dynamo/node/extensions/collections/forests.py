@@ -46,7 +46,7 @@ class _HeldChunks(ChunksInMemory):
     def load(self, chunk_id: ChunkId) -> TrieChunk:
         return super().load(chunk_id) if chunk_id in self else self._stored.load(chunk_id)
 
-    def take_slice(self, walk: TrieWalk) -> int:
+    def load_next_chunks(self, walk: TrieWalk) -> int:
         """Load the walk's next chunks that the local copy does not use. Returns their size."""
         own = TrieSet(self._stored.load, partial=self._stored.newest_roots())
         walk.retry([*walk.lacking])
@@ -250,7 +250,7 @@ class KeyForests(Part):
         work.roots = [root for root in forest.roots_in_progress() if root not in forest.made]
         walk, until_s = TrieWalk(work.roots), self._loop.time() + PIN_S_MAX
         while not walk.is_over:
-            take = partial(held.take_slice, walk)
+            take = partial(held.load_next_chunks, walk)
             work.fetched_bytes += await self._copier.read(key, work.roots, take, until_s)
             self._check_memory()
             await self.next_slice()

@@ -129,7 +129,9 @@ class DumpRestorer:
                 raise DeadlineExceeded
             await self._store(lacking, groups, epoch)
             for at in range(0, len(updates), UPDATES_AT_ONCE):
-                outcomes |= await self._updated(dict(updates[at : at + UPDATES_AT_ONCE]), groups)
+                outcomes |= await self._restore_by_updates(
+                    dict(updates[at : at + UPDATES_AT_ONCE]), groups
+                )
         return [*outcomes.values()]
 
     def _needs_update(
@@ -145,7 +147,7 @@ class DumpRestorer:
             and dumped.is_datatype
         )
 
-    async def _updated(
+    async def _restore_by_updates(
         self, operations: Mapping[bytes, MergeDumped], groups: Mapping[bytes, _RestoreGroup]
     ) -> dict[bytes, Outcome]:
         requests = [

@@ -114,7 +114,7 @@ class RegionReplication:
         site.link.handlers |= {**answers.for_regions(), **bridge.for_regions()}
         session_search.abroad.append(self._searches)
         for collector in self._collectors:
-            collector.other_proofs.append(self._proof_of)
+            collector.cross_region_proofs.append(self._proof_of)
         self.parts: list[Part] = [
             reporting,
             self.channels,

@@ -30,7 +30,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.requests.writes.write import no_space_on
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.space import KeySpace, OpenReserve, ReadSpace
+from dynamo.rpc.messages.space import AllowDiskReserve, ReadSpace, SpaceForKey
 from dynamo.storage.objects import ObjectStore
 
 ASK_S_MAX: Final = 0.5
@@ -51,7 +51,7 @@ class QuorumSpace(Part):
         self._send = send
 
     def handlers(self) -> Handlers:
-        return {ReadSpace: answered_by(self._measure), OpenReserve: answered_by(self._open)}
+        return {ReadSpace: answered_by(self._measure), AllowDiskReserve: answered_by(self._open)}
 
     def evicts(self, key: bytes) -> bool:
         """Whether the bucket of a key has eviction."""
@@ -66,10 +66,10 @@ class QuorumSpace(Part):
             return True
         return bool(self.full) and self._refusal(key, quorum, self.full) is not None
 
-    async def ask(self, key: bytes) -> dict[NodeId, KeySpace]:
+    async def ask(self, key: bytes) -> dict[NodeId, SpaceForKey]:
         """The free space for a key on this node, and on each primary that answers."""
         replies = await self._ask_others(request := ReadSpace(key))
-        spaces = {node: one for node, one in replies.items() if isinstance(one, KeySpace)}
+        spaces = {node: one for node, one in replies.items() if isinstance(one, SpaceForKey)}
         with suppress(StorageError):  # the update can succeed without the local copy
             spaces[self._view.me] = self._measure(request)
         self.full -= {node for node, one in spaces.items() if not one.is_short}
@@ -79,7 +79,7 @@ class QuorumSpace(Part):
         self,
         key: bytes,
         quorum: WriteQuorum,
-        spaces: Mapping[NodeId, KeySpace],
+        spaces: Mapping[NodeId, SpaceForKey],
         size_bytes: int,
         *,
         is_removal: bool,
@@ -97,10 +97,10 @@ class QuorumSpace(Part):
 
     async def open_reserves(self, key: bytes) -> None:
         """Let the key's primaries use their reserved disk space for the removal that follows."""
-        self._open(request := OpenReserve(key))
+        self._open(request := AllowDiskReserve(key))
         await self._ask_others(request)
 
-    async def _ask_others(self, request: ReadSpace | OpenReserve) -> Mapping[NodeId, object]:
+    async def _ask_others(self, request: ReadSpace | AllowDiskReserve) -> Mapping[NodeId, object]:
         view = self._view
         nodes = view.primaries(request.key) if view.level >= request.level else ()
         asked = {node: request for node in nodes if node != view.me and node in view.reachable}
@@ -122,17 +122,19 @@ class QuorumSpace(Part):
 
     # -- the replica -----------------------------------------------------------------------------
 
-    def _measure(self, request: ReadSpace) -> KeySpace:
+    def _measure(self, request: ReadSpace) -> SpaceForKey:
         check_encoded_key(key := request.key)
         objects, space = self._objects, self._space
         held_bytes = objects.fetcher.size_bytes(key) or content_bytes(
             decode_siblings(objects.get(key) or b"")
         )
-        free_bytes, spare_bytes = space.for_content()
+        free_bytes, spare_bytes = space.free_content_bytes()
         is_freeing = not space.has_given_up and (space.is_short or self.evicts(key))
-        return KeySpace(held_bytes, None if is_freeing else free_bytes, spare_bytes, space.is_short)
+        return SpaceForKey(
+            held_bytes, None if is_freeing else free_bytes, spare_bytes, space.is_short
+        )
 
-    def _open(self, request: OpenReserve) -> Done:
+    def _open(self, request: AllowDiskReserve) -> Done:
         check_encoded_key(request.key)
-        self._space.open_reserve(*self._objects.storage_keys_of([request.key]))
+        self._space.allow_reserve(*self._objects.storage_keys_of([request.key]))
         return DONE

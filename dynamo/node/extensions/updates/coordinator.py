@@ -90,7 +90,7 @@ class DataTypeCoordinator(Coordinator):
         groups: UpdateGroups,
         observers: Observers,
     ) -> None:
-        super().__init__(ctx, batcher, puts, observers, self._encode_served)
+        super().__init__(ctx, batcher, puts, observers, self._encode_if_served)
         self.groups = groups
         self._ctx = ctx
         self._view = view
@@ -101,7 +101,7 @@ class DataTypeCoordinator(Coordinator):
         self._updates = updates
         self._observers = observers
 
-    def _encode_served(self, key: Key) -> bytes:
+    def _encode_if_served(self, key: Key) -> bytes:
         """Encode a key. Raises `NotReady` while this region does not serve its bucket."""
         encoded = self._view.generations.encode(key)
         if self._regions.region_config.closed or self._regions.fenced:

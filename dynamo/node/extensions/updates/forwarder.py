@@ -64,11 +64,11 @@ class UpdateForwarder:
         if await self._forwarder.forward(request, route):
             return True
         would_outbid = request.mode.needs_term and self._terms.current_term(request.encoded) is None
-        return would_outbid and await self._detour(
+        return would_outbid and await self._forward_via_relay(
             request, self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
         )
 
-    async def _detour(self, request: AnyUpdateRequest, route: Route) -> bool:
+    async def _forward_via_relay(self, request: AnyUpdateRequest, route: Route) -> bool:
         """Send an update to unreachable primaries that rank before this node, via later primaries.
 
         Returns False if certainly no primary has tried the update.

@@ -154,7 +154,7 @@ class UpdateGroups:
         update, sender, view = request.change, request.forwarded, self._view
         return (
             request.mode is _ORDERED
-            and view.level >= Feature.GROUPS.level
+            and view.level >= Feature.GROUPED_UPDATES.level
             and not (request.is_alone or (is_begun and request.on_done is None))
             and not (request.session or request.known or update.context or update.is_atomic)
             and not (sender and (sender.is_relay or sender.message.epoch != view.ring.epoch))
@@ -178,7 +178,7 @@ class UpdateGroups:
                 its_bytes = request.steps.size_bytes(request)
             except OverflowError:  # cannot be encoded, and will be refused later
                 its_bytes = self._batcher.bytes_max
-            its_count, its_needs = len(request.change.operations), _needs_of(request)
+            its_count, its_needs = len(request.change.operations), _grouping_key(request)
             count, size_bytes = count + its_count, size_bytes + its_bytes
             earliest_s = min(earliest_s, request.deadline_s)
             latest_s = max(latest_s, request.deadline_s)
@@ -222,7 +222,7 @@ class UpdateGroups:
         )
 
 
-def _needs_of(request: AnyUpdateRequest) -> tuple[object, ...]:
+def _grouping_key(request: AnyUpdateRequest) -> tuple[object, ...]:
     """The key and quorums that a group's members must share. PR and PW are at least a majority."""
     read, write = request.read, request.write
     least = majority(write.n)

@@ -116,7 +116,7 @@ def _must_wait(request: AnyUpdateRequest, term: Term) -> bool:
     return held is not None and (own is None or own.holder != held.holder)
 
 
-def with_hold(request: AnyUpdateRequest, hold: Hold, position: OrderPosition) -> Update:
+def apply_rename_lock(request: AnyUpdateRequest, hold: Hold, position: OrderPosition) -> Update:
     """Lock the key if a RENAME's update asks for that. Returns the operations to apply."""
     update, term = request.change, request.attempt.term
     assert term is not None, "`take_ballot` has found the hold"

@@ -27,7 +27,7 @@ class UpdateAttempt(WriteAttempt):
         term: the term in which it reads and writes. Its `read_condition` is its ballot, and its
             `write_condition` its stamp.
         hold: the operation that locks or unlocks the key, if the update is part of a RENAME.
-        round_trip_s: how long a majority takes to answer (`Updater._time_read`).
+        round_trip_s: how long a majority takes to answer (`Updater._estimate_round_trip`).
         is_read_timed: the duration of this attempt's read is already included in `round_trip_s`.
         replicated_version: the stamp and clock of a state that a majority has stored.
         pauses_left: how often its work on a large collection may still yield to the event loop.

@@ -74,7 +74,7 @@ LARGE_UPDATES_MAX: Final = 6
 
 _unpack_update = unpacker(Update, "an update")
 _unpack_group = unpacker(GroupUpdate, "a group of commands")
-_GROUP_START: Final = pack(GroupUpdate(()))[:1]  # the first byte encodes the number of fields
+_GROUP_FIRST_BYTE: Final = pack(GroupUpdate(()))[:1]  # the first byte encodes the number of fields
 _unpack_results = unpacker(list[Result], "the results of an update")
 
 
@@ -170,7 +170,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     def from_message(
         self, message: ForwardUpdate, key: Key, quorum: WriteQuorum, asked: IncomingCall
     ) -> UpdateRequest[UpdateDone]:
-        is_group = message.update.startswith(_GROUP_START)
+        is_group = message.update.startswith(_GROUP_FIRST_BYTE)
         update: Update = (_unpack_group if is_group else _unpack_update)(message.update)
         request = UpdateRequest(
             self._begin, _reply, key, message.key, asked.deadline_s, steps=self, change=update
@@ -219,7 +219,11 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         if self._update_writer.space.may_lack(request.encoded, request.write):
             return FallbackReason.DISK
         route = request.attempt.route
-        if route and route.preference.newcomers and self._update_writer.unsupplied(request, route):
+        if (
+            route
+            and route.preference.newcomers
+            and self._update_writer.replicas_lacking_chunks(request, route)
+        ):
             return FallbackReason.CHUNKS
         try:
             settles = not request.mode.is_stamped and self._updater.may_settle(request)
@@ -241,7 +245,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
 
     # -- 3, 4. the new state and its stamp ---------------------------------------------------------
 
-    def count_for_turn(self, requests: Sequence[AnyUpdateRequest]) -> int:
+    def count_to_write_now(self, requests: Sequence[AnyUpdateRequest]) -> int:
         if len(requests) <= LARGE_UPDATES_MAX:
             return len(requests)
         large = (at for at, request in enumerate(requests) if roots_in(request.state))
@@ -293,7 +297,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         if request.members:
             self._groups.end(request)
         elif request.session is not None and request.error is None and request.clock:
-            self._writer.record_in(request.session, request, decode_clock(request.clock))
+            self._writer.record_in_session(request.session, request, decode_clock(request.clock))
 
 
 def _reply(request: AnyUpdateRequest) -> UpdateDone:

@@ -205,9 +205,9 @@ class Updater:
             else None
         )
         if stamping is not None:
-            self._time_read(request.attempt, since_read_s)
+            self._estimate_round_trip(request.attempt, since_read_s)
             if request.attempt.hold:
-                update = ordered.with_hold(request, request.attempt.hold, stamping)
+                update = ordered.apply_rename_lock(request, request.attempt.hold, stamping)
         if stamping is not None or not keeps_resets(
             self._view, request.encoded, request.read, request.write
         ):
@@ -265,7 +265,7 @@ class Updater:
             raise flushed
         return generation
 
-    def _time_read(self, attempt: UpdateAttempt, read_s: float) -> None:
+    def _estimate_round_trip(self, attempt: UpdateAttempt, read_s: float) -> None:
         """Estimate the round-trip time from this update's read and the last read before it.
 
         The shorter of the two durations is used, so that a stall that has already ended does not

@@ -33,7 +33,7 @@ from dynamo.node.extensions.space.quorum_space import QuorumSpace
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.phases import Writing
 from dynamo.node.requests.writes.writer import Writer
-from dynamo.rpc.messages.space import KeySpace
+from dynamo.rpc.messages.space import SpaceForKey
 
 _SWAPPED_BYTES_MAX: Final = 2**16
 """If an update makes more bytes of new chunks than this, it needs space for old and new chunks.
@@ -43,7 +43,7 @@ So many new chunks may be stored before the chunks that they replace are freed.
 
 _TOMBSTONE_BYTES: Final = 2**12
 
-_SUPPLIED_MAX: Final = 2**12
+_KNOWN_CHUNK_HOLDERS_MAX: Final = 2**12
 
 
 class UpdateWriter:
@@ -63,7 +63,7 @@ class UpdateWriter:
         self._forests = forests
         self._copier = copier
         # (epoch, new replica, key) for each key whose chunks that replica is known to have.
-        self._supplied: set[tuple[int, NodeId, bytes]] = set()
+        self._known_chunk_holders: set[tuple[int, NodeId, bytes]] = set()
 
     async def store(self, request: AnyUpdateRequest) -> None:
         """Apply and send an update, unless its batch already has, and wait for its quorum."""
@@ -71,7 +71,7 @@ class UpdateWriter:
         while not isinstance(request.phase, Writing):
             until_s = min(request.deadline_s, attempt.sends_until_s)
             if roots_in(request.state):
-                await self._supply_newcomers(request, until_s)
+                await self._copy_chunks_to_new_replicas(request, until_s)
             if self.space.may_lack(request.encoded, request.write):
                 if type(request.change) is GroupUpdate:
                     # After `NotReady`, a sender would make another primary the coordinator.
@@ -89,9 +89,9 @@ class UpdateWriter:
                     attempt.pauses_left = 0
             finally:
                 attempt.check_space = None  # breaks a reference cycle
-        await self._until_met(request)
+        await self._wait_for_quorum(request)
 
-    def unsupplied(self, request: AnyUpdateRequest, route: Route) -> list[NodeId]:
+    def replicas_lacking_chunks(self, request: AnyUpdateRequest, route: Route) -> list[NodeId]:
         """The new replicas that may lack the key's chunks; [] if the quorum can do without them."""
         if not (route.preference.newcomers and roots_in(request.state)):
             return []
@@ -101,19 +101,19 @@ class UpdateWriter:
             node
             for node in route.preference.newcomers
             if (node, None) in route.slots
-            and (route.epoch, node, request.encoded) not in self._supplied
+            and (route.epoch, node, request.encoded) not in self._known_chunk_holders
         ]
-        return [] if _can_spare(request, route, nodes) else nodes
+        return [] if _has_quorum_without(request, route, nodes) else nodes
 
-    async def _supply_newcomers(self, request: AnyUpdateRequest, until_s: float) -> None:
+    async def _copy_chunks_to_new_replicas(self, request: AnyUpdateRequest, until_s: float) -> None:
         """Copy the key's chunks to the new replicas that the quorum needs, before the write.
 
         If that fails, the update is refused without effect. Usually the chunks were pre-copied
         (`chunks/ahead_of_moves.py`), and this takes one round trip.
         """
         key, route = request.encoded, self._writer.route_of(request)
-        left, clock_s = deque(self.unsupplied(request, route)), self._ctx.loop.time
-        while left and self.unsupplied(request, route):
+        left, clock_s = deque(self.replicas_lacking_chunks(request, route)), self._ctx.loop.time
+        while left and self.replicas_lacking_chunks(request, route):
             node, turn_s = left.popleft(), min(until_s, clock_s() + QUICK_S)
             try:
                 with suppress(NoRoom):  # left to `_check_space`: a removal needs no space
@@ -124,14 +124,14 @@ class UpdateWriter:
                 elif not left:
                     raise ChunksMissing(str(error)) from error
             else:
-                if len(self._supplied) >= _SUPPLIED_MAX:
-                    self._supplied.clear()
-                self._supplied.add((route.epoch, node, key))
+                if len(self._known_chunk_holders) >= _KNOWN_CHUNK_HOLDERS_MAX:
+                    self._known_chunk_holders.clear()
+                self._known_chunk_holders.add((route.epoch, node, key))
 
     def _check_space(
         self,
         request: AnyUpdateRequest,
-        spaces: Mapping[NodeId, KeySpace],
+        spaces: Mapping[NodeId, SpaceForKey],
         before: Siblings,
         after: Siblings,
         made_bytes: int,
@@ -143,7 +143,7 @@ class UpdateWriter:
             size_bytes = max(size_bytes, content_bytes(before) + made_bytes)
         self.space.check(request.encoded, request.write, spaces, size_bytes, is_removal=is_removal)
 
-    async def _until_met(self, request: AnyUpdateRequest) -> None:
+    async def _wait_for_quorum(self, request: AnyUpdateRequest) -> None:
         """Wait for the quorum. A removal that did not fit is resent, and may use reserved space."""
         attempt, writer = request.attempt, self._writer
         try:
@@ -151,7 +151,9 @@ class UpdateWriter:
             return
         except OutOfSpace as error:
             after = decode_siblings(attempt.written)
-            if not (_is_removal(request, request.state, after) or _may_hide_removal(request)):
+            if not (
+                _is_removal(request, request.state, after) or _group_may_contain_removal(request)
+            ):
                 if not error.acks:  # no replica stored it, so later updates must not build on it
                     writer.versions.forget(request.encoded)
                 raise
@@ -179,7 +181,7 @@ class UpdateWriter:
             return False
         if request.dumped is not None:
             roots = sorted({*roots, *roots_of(request.dumped.state)})
-        can_spare = _can_spare(request, self._writer.route_of(request), [self._ctx.me])
+        can_spare = _has_quorum_without(request, self._writer.route_of(request), [self._ctx.me])
         try:
             return not await forests.catch_up(key, roots, obstacle, until_s, can_spare=can_spare)
         except ChunksMissing:  # the chunks may belong to a detached write that no node has stored
@@ -194,18 +196,18 @@ class UpdateWriter:
         attempt.written, attempt.minted_by = encode_siblings(found), None
         write = self._writer.new_write(request, self._writer.route_of(request))
         self._writer.start(request, write, None)
-        await self._until_met(request)
+        await self._wait_for_quorum(request)
         attempt.replicated_version = attempt.write_condition, found.clock()
 
 
-def _can_spare(request: AnyUpdateRequest, route: Route, nodes: Container[NodeId]) -> bool:
+def _has_quorum_without(request: AnyUpdateRequest, route: Route, nodes: Container[NodeId]) -> bool:
     """Whether the other reachable primaries can meet a write's quorum without these nodes."""
     others = [slot for slot in route.slots if slot.node not in nodes and not slot.stands_in_for]
     tally = Tally(request.write, others, route.preference.sets, route.preference.machines)
     return tally.verdict is not QuorumVerdict.LOST
 
 
-def _may_hide_removal(request: AnyUpdateRequest) -> bool:
+def _group_may_contain_removal(request: AnyUpdateRequest) -> bool:
     """Whether this is a group with a command that, run alone, might use the space for removals."""
     update = request.change
     return type(update) is GroupUpdate and any(

@@ -179,7 +179,7 @@ class ReadBatches:
         if requests:
             self._were_read(requests)
 
-    def takes_own_copy(self, key: _BatchedRead, clock: bytes) -> bool:
+    def adopt_newest_local_state(self, key: _BatchedRead, clock: bytes) -> bool:
         """For a Paxos read, adopt the newest local state if it covers a peer's `clock`.
 
         Returns whether the state was adopted.
@@ -334,7 +334,7 @@ class _PeerReads:
                 key.answers[node] = data, came_s
                 if (
                     clock is None
-                    or (clock != key.clock and not batches.takes_own_copy(key, clock))
+                    or (clock != key.clock and not batches.adopt_newest_local_state(key, clock))
                     or not (data or key.request.read.notfound_ok)
                 ):
                     batches.hand_over(key, FallbackReason.DIFFER, needs_object=False)

@@ -119,12 +119,12 @@ class SessionSearch(Part):
         """
         entry, home = session.entry(key), home_of(self._view, key)
         if entry is not None and not state.clock().has_seen(entry.context):
-            abroad = {} if home and entry.home == home else self._abroad(key, entry)
+            abroad = {} if home and entry.home == home else self._regions_to_search(key, entry)
             state, holders = await self._search(key, entry, state, until_s, abroad), 0
         session.read(key, state.clock(), holders, home if holders else b"")
         return state
 
-    def _abroad(self, key: bytes, entry: SessionEntry) -> Abroad:
+    def _regions_to_search(self, key: bytes, entry: SessionEntry) -> Abroad:
         return {name: search for one in self.abroad for name, search in one(key, entry).items()}
 
     async def here(self, key: bytes, entry: SessionEntry, until_s: float) -> Siblings:

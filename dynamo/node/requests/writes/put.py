@@ -18,7 +18,7 @@ from dynamo.core.codec import (
     decode_value,
     encode_context,
     is_tombstone,
-    original_bytes,
+    uncompressed_bytes,
 )
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -97,7 +97,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
 
     async def _forward(self, request: _Put) -> bool:
         """Forward a put if this node is not a primary. Returns True if a primary coordinated it."""
-        size_bytes = original_bytes(request.change.value)
+        size_bytes = uncompressed_bytes(request.change.value)
         bytes_max = self._ctx.config.siblings_bytes_max
         if request.phase is QUEUED and size_bytes > bytes_max and self._view.peers():
             raise BadRequest(
@@ -197,7 +197,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
                 request.error = request.unknown_outcome(reason)
                 return
         if request.session is not None:
-            self._writer.record_in(request.session, request, request.state.clock())
+            self._writer.record_in_session(request.session, request, request.state.clock())
 
     def is_delete(self, request: _Put) -> bool:
         value = request.change.value

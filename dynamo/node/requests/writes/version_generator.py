@@ -18,7 +18,7 @@ from functools import partial
 from msgspec import Struct
 
 from dynamo.core.backoff import next_pause_s
-from dynamo.core.codec import encode_siblings, original_bytes, siblings_bytes
+from dynamo.core.codec import encode_siblings, siblings_bytes, uncompressed_bytes
 from dynamo.core.conflicts import apply_policy, state_after_write
 from dynamo.core.expiry import expired_dots
 from dynamo.core.ids import Actor, decode_key
@@ -120,7 +120,7 @@ class VersionGenerator:
             )
         if put.conflicts is Conflicts.SIBLINGS:  # drop expired siblings, which would pile up
             is_crowded = len(state) >= min(EXPIRED_KEPT_MAX, self._siblings_max) or (
-                siblings_bytes(state) + original_bytes(value) > self._siblings_bytes_max
+                siblings_bytes(state) + uncompressed_bytes(value) > self._siblings_bytes_max
             )
             until_ms = self._cluster_ms if is_crowded else partial(self._settled_ms, put.key)
             context = join_contexts(context, expired_dots(state, until_ms))

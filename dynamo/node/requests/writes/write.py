@@ -54,7 +54,7 @@ from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.tracing import Replies, TraceRecorder, untraced_account
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.chunks import HintHead
+from dynamo.rpc.messages.chunks import StoreCollectionHint
 from dynamo.rpc.messages.replicas import ReplicaPut
 
 CheckFreeSpace = Callable[[NodeId, bytes, bytes], object]
@@ -149,10 +149,10 @@ class Write:
         # no hint was kept.
         self._is_definite = True
         self._bad_request: BadRequest | None = None
-        self._error_if_lost: RequestError | None = None
+        self._error_if_quorum_lost: RequestError | None = None
         self._has_placement_changed = False
         self._no_space_retries = 0
-        self._lacking_head: tuple[NodeId, ...] = ()
+        self._primaries_to_hint: tuple[NodeId, ...] = ()
         self.route = route
         # Each node that was asked, with the primary that it stands in for, if any.
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
@@ -260,11 +260,11 @@ class Write:
                 self._bad_request = copy(reply)  # a batch's writes may share one error
             else:
                 if error := self._hooks.on_refused(self._key, self._condition, reply):
-                    self._error_if_lost = error
+                    self._error_if_quorum_lost = error
                 self._cover_failure(place, node, reply)
             tally.failed(node)
-        if self._lacking_head and tally.verdict is QuorumVerdict.MET:
-            self._keep_head_hints()
+        if self._primaries_to_hint and tally.verdict is QuorumVerdict.MET:
+            self._keep_collection_hints()
         if not self.done.done():
             verdict = tally.verdict
             if verdict is QuorumVerdict.MET:
@@ -319,8 +319,8 @@ class Write:
         definite = self._is_definite and tally.settled and not self.acks
         if definite and self._bad_request is not None:
             return self._bad_request
-        if self._error_if_lost is not None:
-            return self._error_if_lost
+        if self._error_if_quorum_lost is not None:
+            return self._error_if_quorum_lost
         what, needed, got = tally.shortfall()
         error = QuorumError(what, needed=needed, got=got, definite=definite, acks=self.acks)
         return self._with_cause(error, {node: reply for node, (reply, _) in self._replies.items()})
@@ -381,7 +381,7 @@ class Write:
     def _keep_hint(self, primary: NodeId) -> None:
         """Keep a hint here. If this fails, anti-entropy repairs the primary."""
         if self._hooks.is_head(self._state):
-            self._lacking_head += (primary,)
+            self._primaries_to_hint += (primary,)
             return
         try:
             self._check_free_space(primary, self._key, self._state)
@@ -390,12 +390,12 @@ class Write:
         self._is_definite = False
         self._send_hint(primary, ReplicaPut(self._key, self._state, primary))
 
-    def _keep_head_hints(self) -> None:
-        primaries, self._lacking_head = self._lacking_head, ()
+    def _keep_collection_hints(self) -> None:
+        primaries, self._primaries_to_hint = self._primaries_to_hint, ()
         for primary in primaries if self._ctx.loop.time() <= self._replaces_until_s else ():
-            self._send_hint(primary, HintHead(self._key, self._state, primary))
+            self._send_hint(primary, StoreCollectionHint(self._key, self._state, primary))
 
-    def _send_hint(self, primary: NodeId, request: ReplicaPut | HintHead) -> None:
+    def _send_hint(self, primary: NodeId, request: ReplicaPut | StoreCollectionHint) -> None:
         self._ctx.counters.hints_kept_by_coordinator += 1
         kept = _ignore if self._notes is None else self._notes.hints(primary)
         self._send(self._ctx.me, request, self._ctx.config.replica_timeout_s, kept)

@@ -1,6 +1,6 @@
 """Faults add up, and each ends by itself."""
 
-from chaos.breakable.in_force import CUTS, InForce
+from chaos.breakable.active_faults import CUTS, ActiveFaults
 from chaos.model import links
 from chaos.model.verbs import FaultSpec
 
@@ -8,7 +8,7 @@ NODES = ("n1", "n2", "n3")
 
 
 def in_force(*faults, has_keys=True):
-    made = InForce()
+    made = ActiveFaults()
     for words in faults:
         made.begin(words if has_keys else None, FaultSpec.parse(words), NODES)
     return made
@@ -17,16 +17,16 @@ def in_force(*faults, has_keys=True):
 def test_a_link_stays_cut_until_its_last_fault_ends_in_whichever_order():
     faults = in_force("split n1", "cut n1 n2")
     faults.undo("split n1")
-    assert faults.on_ways(*CUTS).keys() == links.between("n1", "n2")
+    assert faults.faults_by_direction(*CUTS).keys() == links.between("n1", "n2")
     faults.undo("cut n1 n2")
-    assert not faults.on_ways(*CUTS)
+    assert not faults.faults_by_direction(*CUTS)
 
 
 def test_the_end_of_an_inner_fault_brings_the_outer_one_back():
     faults = in_force("clock n1,n2 +1", "clock n1 +2")
-    assert faults.on_nodes("clock")["n1"].offset_s == 2
+    assert faults.faults_by_node("clock")["n1"].offset_s == 2
     assert faults.undo("clock n1 +2") == ("n1",)
-    assert faults.on_nodes("clock")["n1"].offset_s == 1
+    assert faults.faults_by_node("clock")["n1"].offset_s == 1
 
 
 def test_what_was_repaired_inside_a_block_is_not_undone_again():
@@ -38,5 +38,5 @@ def test_what_was_repaired_inside_a_block_is_not_undone_again():
 
 def test_a_split_of_the_demo_replaces_earlier_cuts():
     faults = in_force("cut n2 n3", "delay n2", "split n1", has_keys=False)
-    assert faults.on_ways(*CUTS).keys() == links.isolate("n1", NODES)
-    assert faults.on_ways("delay")
+    assert faults.faults_by_direction(*CUTS).keys() == links.isolate("n1", NODES)
+    assert faults.faults_by_direction("delay")

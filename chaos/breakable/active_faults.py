@@ -7,13 +7,13 @@ from chaos.model.links import Way, split
 from chaos.model.verbs import VERBS, FaultSpec, parse_groups
 
 CUTS: Final = ("split", "cut")
-STOPS: Final = ("kill", "pause")
+STOP_VERBS: Final = ("kill", "pause")
 
 Target = Way | str
 """What a fault affects: the traffic from one node to another (`Way`), or a node by name."""
 
 
-class InForce:
+class ActiveFaults:
     """The active faults, oldest first, each with the links or nodes that it still affects."""
 
     def __init__(self) -> None:
@@ -58,13 +58,13 @@ class InForce:
         if source or target:
             groups = parse_groups([source, target] if target else [source], nodes)
             targets = {*split(groups)} if target else {*split([*groups, nodes]), *groups[0]}
-        self.end(VERBS.keys() - STOPS, targets)
+        self.end(VERBS.keys() - STOP_VERBS, targets)
 
-    def on_ways(self, *verbs: str) -> dict[Way, FaultSpec]:
+    def faults_by_direction(self, *verbs: str) -> dict[Way, FaultSpec]:
         """For each affected link direction, the newest fault of the kinds in `verbs`."""
         return {way: fault for way, fault in self._last(verbs).items() if isinstance(way, Way)}
 
-    def on_nodes(self, *verbs: str) -> dict[str, FaultSpec]:
+    def faults_by_node(self, *verbs: str) -> dict[str, FaultSpec]:
         """For each affected node, the newest fault of the kinds in `verbs`."""
         return {node: fault for node, fault in self._last(verbs).items() if isinstance(node, str)}
 
