@@ -269,7 +269,7 @@ class Node(Assembly):
             if leaving.should_close and not leaving.is_closed:
                 await self.drain()
                 leaving.is_closed = True
-            elif leaving.is_closed and not leaving.should_close:  # the cluster needs it after all
+            elif leaving.is_closed and not leaving.should_close:  # this node is needed again
                 leaving.is_closed, self._serves = False, True
                 for server in self.servers:
                     await server.start()

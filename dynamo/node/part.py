@@ -34,7 +34,7 @@ Handler = Callable[[Any, IncomingCall], None]
 Handlers = Mapping[type[Request[Any]], Handler]
 
 HandlerTable = dict[type[Request[Any]], Handler]
-"""Handlers by request type. Mutable, because parts need it to send before they register in it."""
+"""Handlers by request type. Mutable, as it is filled after the parts that use it are built."""
 
 Job = Callable[[], Awaitable[None]]
 """One round of a job, which is repeated forever. The job itself waits between rounds."""

@@ -90,7 +90,7 @@ class Assembly(Foundation, ABC):
         waiters: the clients that wait in a blocking pop.
         key_lister: lists keys and buckets.
         key_counter: counts keys.
-        flusher: flushes buckets.
+        flusher: empties buckets, as for FLUSHDB.
         dump_reader: reads the pages of dumps.
         dump_restorer: restores the pages of dumps.
         metrics: the metrics of all parts and front ends.
@@ -372,7 +372,7 @@ class Assembly(Foundation, ABC):
         self._parts.append(self.reports)
 
     def _serve(self) -> None:
-        """Register the handlers of all parts. Large states are split only when they go to peers."""
+        """Register all parts' handlers. Only the handlers for peers split large key states."""
         self._handlers |= merged(self._parts)
         large = LargeStateAnswers(
             self.replica.get, self.replica.put, part_bytes_max=self.config.siblings_bytes_max

@@ -58,19 +58,19 @@ class Foundation:
         stats: counters and latencies.
         view: the cluster as this node sees it.
         stores: the data on the node's disk.
-        modes: says which updates are ordered.
+        modes: says which updates are ordered (linearizable).
         gate: refuses nodes of other clusters, rolled-back disks and removed nodes.
         witnesses: the nodes that have confirmed that this node's disk was not rolled back.
         links: the connections to other nodes.
         dispatch: sends requests to other nodes and to this one.
         chunks: copies the chunks of large collections between nodes.
-        terms: this node's Paxos terms, for the partitions whose ordered updates this node
+        terms: this node's Paxos terms, for the partitions whose linearizable updates it
             coordinates.
         replica: answers requests about the node's data.
         upgrade: raises the cluster's feature level.
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
-        user_publisher: publishes changes of users.
+        user_publisher: publishes changes of user accounts.
         removal: removes other nodes.
     """
 

@@ -112,7 +112,8 @@ class RedisAddresses(Part):
         for node, reply in replies.items():
             if isinstance(reply, DynamoError):  # the heartbeats decide whether it is down
                 continue
-            if reply.port and node in self._last_asked_round:  # absent if it has withdrawn
+            # A peer that has withdrawn its address meanwhile is no longer in `_last_asked_round`.
+            if reply.port and node in self._last_asked_round:
                 self._peer_addresses[node] = Address(reply.host, reply.port)
             else:
                 self._peer_addresses.pop(node, None)

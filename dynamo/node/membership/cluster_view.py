@@ -68,12 +68,12 @@ class ClusterView:
 
     Attributes:
         me: this node.
-        facts: all facts, from gossip and from this node.
-        membership: the member records among them.
-        properties: the bucket types and bucket properties among them.
-        users: the users among them.
+        facts: all facts (the gossiped records of cluster metadata), including this node's own.
+        membership: the facts about members.
+        properties: the facts about bucket types and bucket properties.
+        users: the facts about user accounts.
         regions: the facts about other regions, and about the buckets shared with them.
-        generations: the facts about bucket flushes.
+        generations: the facts about bucket flushes (FLUSHDB).
         level: the cluster's feature level. It limits the features that this node uses, but not what
             it accepts from others (`core/cluster/levels.py`).
         ring: the placement of partitions, as it is on disk.

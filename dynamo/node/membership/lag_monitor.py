@@ -28,7 +28,7 @@ from dynamo.storage.engine import DeleteRow, Engine, Table
 log = logging.getLogger(__name__)
 
 LEASE_S: Final = 4.0
-"""How long a peer counts as lagging after it has said so, and the time limit for an answer."""
+"""How long a peer counts as lagging after it has said so; also the timeout of `CompareDelay`."""
 
 BUSY_S: Final = 0.1
 """If a check runs this late, it marks no node as lagging: a busy event loop inflates all delays."""
@@ -106,7 +106,8 @@ class LagMonitor(Part):
         self._delays_s[node] = None if isinstance(reply, DynamoError) else reply.delay_ms / 1000
 
     def _note(self, node: NodeId, *, is_lagging: bool) -> None:
-        is_lagging &= node in self._view.reachable  # it may restart, which resets its verdict
+        # An unreachable node never counts as lagging: it may restart, and forget that it lagged.
+        is_lagging &= node in self._view.reachable
         if is_lagging != (node in self._view.lagging):
             self._view.lagging ^= {node}
             log.warning(

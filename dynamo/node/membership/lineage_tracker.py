@@ -61,7 +61,7 @@ class LineageTracker(Part):
         self._store.write(lineage)
 
     async def tick(self) -> None:
-        """Save the peers' lineage points, and a new point for this disk if it was written to.
+        """Save the peers' disk history points, and a new point if this disk was written to.
 
         Raises:
             StorageError: the lineage could not be written.

@@ -74,9 +74,9 @@ class OwnRecord(Part):
         Args:
             ctx: the node.
             view: the cluster.
-            refill: is told if the disk was lost.
+            refill: is notified if this node's disk was lost, so that its data is copied back.
             peers: the connections to other nodes.
-            gate: says whether this node is shut out.
+            gate: says whether the cluster refuses this node.
             start: random bytes that identify this run of the process.
             refused_s_max: how long the previous process may still occupy this node's name.
         """

@@ -41,8 +41,8 @@ class Inbound:
     ) -> None:
         """Put the checks in front of `handlers`.
 
-        `delays_read` returns True if a read has to wait, and in that case calls the given handler
-        later. `guard_reply` may wrap an incoming call so that its reply is delayed.
+        `delays_read` returns True if a read has to wait, and then calls the read's handler later.
+        `guard_reply` may wrap an incoming call so that its reply is delayed.
         """
         self._view = view
         self._epochs = epochs

@@ -1,8 +1,8 @@
 """Decommissions this node, after an operator has told it to leave the cluster.
 
 1. It stays a replica until its partitions have moved. From then on it stores nothing new.
-2. It drops its copies once their replicas confirm them (`sync/orphans.py`), and gives its hints
-   for nodes that are away to others.
+2. It drops its copies once their replicas confirm them (`sync/orphans.py`), and passes its hints
+   for unreachable nodes on to other nodes.
 3. It disconnects its clients, as before any stop (`Node.drain`), and reports that it is empty.
 4. The next placement lists it as gone, and the process exits. Its name stays removed.
 """
@@ -44,7 +44,7 @@ class Decommissioner(Part):
 
     Attributes:
         is_dismissed: this node is leaving and is no longer a replica, so it must store nothing new.
-        should_close: it is dismissed and holds nothing, so its clients should leave.
+        should_close: it is dismissed and holds no data, so its clients should leave.
         is_closed: its clients have left, and it accepts no requests. `Node` sets this.
         is_empty: it is closed, and has finished the requests that were in flight.
         obstacle: why a hint could not be handed over; "" if no hint is stuck.

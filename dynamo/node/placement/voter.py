@@ -41,7 +41,7 @@ class VoteRecord:
 
     Attributes:
         disk_id: identifies this node's disk; b"" until it is stored there.
-        born_ms: identifies the cluster in which the promises were made.
+        born_ms: the creation time, and so the id, of the cluster in which the promises were made.
         promises: the newest promises, on disk or on their way there.
     """
 

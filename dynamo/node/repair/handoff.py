@@ -1,8 +1,8 @@
 """Hinted handoff: delivers the writes that this node stored for others (Dynamo 4.6).
 
 Delivery starts when a node returns, and also at an interval, in case this node was restarted or
-missed the return. Hints are sent in the order in which they were stored, limited by the pacer and
-in number. If the target is lost or overloaded, the rest waits for the next round.
+missed the return. Hints are sent in the order in which they were stored, at the pacer's rate and a
+limited number at a time. If the target is lost or overloaded, the rest waits for the next round.
 
 A hint is dropped only after its target has confirmed the write on disk, and only if the hint has
 not changed since it was sent. A refused hint is sent again, unless the target has its write

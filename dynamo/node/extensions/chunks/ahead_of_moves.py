@@ -41,7 +41,7 @@ ROUND_PAUSE_S: Final = 0.25
 SHORT_ROUND_S: Final = 1.0
 """New replicas count as caught up after a copy round that took at most this long.
 
-Few chunks were written during so short a round, so a client's write can wait for their copy.
+A short round leaves few new chunks, so a client's write can wait until they are copied.
 """
 
 STEADY_ROUND_TIME_RATIO: Final = 1.25
@@ -56,7 +56,7 @@ FAILED_ROUNDS_MAX: Final = 20
 The partition then no longer blocks the queued moves of others, and reports why it is stuck.
 """
 
-_KEYS_PER_PACER_UNIT: Final = 16  # collections per pacer unit; checking them takes about 1 ms
+_KEYS_PER_PACER_UNIT: Final = 16  # checking this many collections takes about 1 ms
 
 
 @dataclass(slots=True)
@@ -70,7 +70,7 @@ class _PrecopyProgress:
 
 
 class ChunksAheadOfMoves(Part):
-    """Pre-copies chunks for each queued partition move in which this node is the first source."""
+    """Pre-copies chunks for each queued partition move whose first old replica is this node."""
 
     def __init__(
         self, ctx: NodeContext, view: ClusterView, objects: ObjectStore, copier: ChunkCopier
@@ -104,7 +104,8 @@ class ChunksAheadOfMoves(Part):
             while start is not None and (rows := self._engine.keys(Table.CHUNKS, start, None, 1)):
                 prefix = rows[0][:PARTITION_BYTES]
                 yield int.from_bytes(prefix)
-                start = after_prefix(prefix) if prefix >= start else None  # a damaged row key
+                # Stop if a damaged row key sorts before `start`, or the scan could loop forever.
+                start = after_prefix(prefix) if prefix >= start else None
         except StorageError as error:
             log.warning("chunks could not be listed", extra={"reason": str(error)})
 
@@ -162,7 +163,7 @@ class ChunksAheadOfMoves(Part):
         start: bytes | None = partition_prefix(partition)
         stop = after_prefix(partition_prefix(partition))
         while start and (rows := self._engine.scan(Table.CHUNKS, start, stop, 1)):
-            if rows[0][0] < start:  # a damaged row key
+            if rows[0][0] < start:  # a damaged row key, which could make the scan loop forever
                 return
             if (storage_key := storage_key_in(*rows[0])) is None:
                 start = next_storage_key(rows[0][0])

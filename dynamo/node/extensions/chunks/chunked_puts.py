@@ -1,12 +1,13 @@
 """Sends a replica the chunks of a large collection along with its root record (its *head*).
 
-    usual     the chunks that this node has made go just ahead of their head: one round trip
-    behind    the replica refuses the head; it is sent what it lacks, and the same request again
+    usual     the write's new chunks are sent just before the root record: one round trip
+    behind    the replica lacks older chunks and refuses; it gets them, then the request again
     far off   the request times out first, so the write fails at this replica. The copy continues,
               and then the replica is sent this node's current state of the key
 
-So a head is never sent after its request's deadline (`node/tombstones/collector.py`). A request
-without an epoch counts towards no quorum, so its chunks are copied at the pacer's rate.
+So a root record is never sent after its request's deadline (`node/tombstones/collector.py`). A
+request without a placement epoch counts towards no quorum, so its chunks are copied at the pacer's
+rate.
 """
 
 import asyncio

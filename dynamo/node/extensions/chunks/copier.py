@@ -5,7 +5,8 @@ meanwhile. A copy does not include the key's root record. So it is invisible to 
 limit of `node/tombstones/collector.py` applies.
 
 The pacer slows a copy down only while no client waits for it (`paced_copy.py`), because a replica
-accepts no write of a key until it has the key's chunks. Any long copy pauses for half of the time.
+accepts no write of a key until it has the key's chunks. Even without the pacer, a long copy pauses
+for half of the time.
 """
 
 import asyncio

@@ -101,7 +101,7 @@ class DumpedChunks:
     # -- restoring -------------------------------------------------------------------------------
 
     async def restore(self, pieces: Sequence[TriePiece]) -> None:
-        """Store and pin dumped chunks at their keys' primaries.
+        """Store chunks from a dump at their keys' primaries, and pin them against deletion.
 
         A primary that lags or misses some chunks gets them later, when the key itself is restored.
 

@@ -70,8 +70,8 @@ class CollectionHints(Part):
             DynamoError: the node may still lack those writes.
         """
         clock_s = self._ctx.clock_s
-        # A state must not wait long in memory (`node/tombstones/collector.py`), so it is read again
-        # after a slow copy of its chunks.
+        # A state that waits long in memory could bring back a deleted value
+        # (`node/tombstones/collector.py`), so it is read again after a slow copy of its chunks.
         for is_first in (True, False):
             until_s = clock_s() + self._timeout_s
             state, held = await self._current(node, target, key)

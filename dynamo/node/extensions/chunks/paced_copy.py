@@ -62,13 +62,13 @@ class PacedCopy:
     async def fill(
         self, receiver: Callable[[FillTries], Awaitable[ChunksWanted]], page: FillTries
     ) -> ChunksWanted:
-        """Store a page at the receiver, then pause. The pacer adds a skipped pause to the next."""
+        """Store a page at the receiver, then pause. A skipped pause makes the next pause longer."""
         pause_s, self._pause_ms = min(self._pause_ms / 1000, PAUSE_S_MAX), 0
         wanted = await receiver(
             replace(page, pin_s=max(page.pin_s, PACED_PIN_S_MIN)) if pause_s else page
         )
-        # After the last page only a receiver pauses. A sender must send the key's root record
-        # without delay, so it pauses before its next key instead.
+        # After the last page, this node pauses only if it is the receiver. As the sender it must
+        # send the key's root record without delay, so it pauses before its next key instead.
         if pause_s and (self._on_pulled if wanted.is_complete else self._is_source_pinned):
             await woken(self._rate_limit_lifted, pause_s)
         return wanted

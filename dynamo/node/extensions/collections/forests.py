@@ -47,7 +47,7 @@ class _HeldChunks(ChunksInMemory):
         return super().load(chunk_id) if chunk_id in self else self._stored.load(chunk_id)
 
     def load_next_chunks(self, walk: TrieWalk) -> int:
-        """Load the walk's next chunks that the local copy does not use. Returns their size."""
+        """Load the trie walk's next chunks that are not in the local copy. Returns their size."""
         own = TrieSet(self._stored.load, partial=self._stored.newest_roots())
         walk.retry([*walk.lacking])
         found = dict(islice(walk.not_in(own, self._stored), SLICE_CHUNKS))
@@ -61,9 +61,10 @@ class _HeldChunks(ChunksInMemory):
 class _LongWork:
     """A background operation on one key that takes many event loop iterations, and its result.
 
-    `roots` are pinned for `kept_s` after the work. `timer` drops the result a second sooner. While
-    it `is_reserved` for the request that began it, no other update may outdate the result. `head`
-    lists the root chunks that the local copy had when the work began.
+    The root chunks in `roots` stay pinned for `kept_s` after the operation ends, and `timer` drops
+    the result a second sooner. While `is_reserved` is set, the result is kept for the request that
+    began the operation, and other updates of the key must wait. `head` lists the root chunks that
+    the local copy had when the operation began.
     """
 
     forest: Forest
@@ -122,9 +123,9 @@ class KeyForests(Part):
         """Record that a read or update of a large collection has succeeded with `forest`.
 
         An update passes the `roots` of the new version, whose new chunks then go to the chunk
-        store. Saved background work that the request has used is kept for longer, but only while
-        the key has not changed: otherwise a repeated request would keep removed members on the
-        disk.
+        store. If the request used the saved result of a background operation, that result is kept
+        for longer, but only while the key is unchanged. Otherwise repeated requests would keep
+        removed members on the disk.
         """
         if roots:
             self._hand_over(key, forest, roots)

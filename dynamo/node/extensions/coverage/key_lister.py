@@ -114,18 +114,19 @@ class KeyLister(Part):
         step_timeout_s: float = 0.0,
         unsure: set[int] | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
-        """The names of all live keys of a bucket, some at a time, each once, in no order.
+        """Yield the names of all live keys of a bucket, in pages, each name once, in any order.
 
         `partitions` and `prefix` restrict the listing. Keys with a prefix are found by a range
         query, and come in order. Where that is not possible (below feature level 3, with too few
-        primaries, among very long keys), the rest are filtered from a full scan. With
+        primaries, among very long keys), the remaining keys are filtered from a full scan. With
         `step_timeout_s`, the deadline of a full scan is reset to that timeout after each page and
-        each read. For `unsure` see `Coverage`.
+        each read. If `unsure` is given, the partitions that were scanned without any primary are
+        added to it.
 
         Raises:
             BadRequest: the bucket name is invalid.
             QuorumError: too few replicas of some partition answer.
-            DeadlineExceeded: not in time.
+            DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
         whole = prefix_query(bucket, prefix or b"")
@@ -165,7 +166,7 @@ class KeyLister(Part):
         Raises:
             BadRequest: too many rows share a long prefix to be sorted.
             QuorumError: too few primaries of some partition answer.
-            DeadlineExceeded: not in time.
+            DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
         coverage = self._coverage(query.bucket, replace(quorum, sloppy=False), conflicts, timeout_s)
@@ -247,7 +248,7 @@ class KeyLister(Part):
 
         Raises:
             QuorumError: too few replicas of some partition answer.
-            DeadlineExceeded: not in time.
+            DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
         prefix, generations = type_prefix(bucket_type), self._view.generations

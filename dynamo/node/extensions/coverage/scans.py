@@ -64,7 +64,7 @@ class Coverage:
         quorum: how many replicas scan a partition.
         conflicts: the bucket's conflict resolution, which decides whether a key counts as live.
         buckets_only: one live key of each bucket is enough.
-        deadline_s: by the loop's clock.
+        deadline_s: when the listing times out, by the event loop's clock.
         step_timeout_s: if not 0, the timeout for each page or read, in place of an overall
             deadline.
         unsure: if given, collects the partitions that were scanned without any primary.

@@ -149,12 +149,12 @@ class Flusher(Part):
             await _all([self._store_in_region(region, *one) for one in some])
 
     async def answer(self, request: RegionGeneration, asked: IncomingCall) -> GenerationHeld:
-        """Store the generation of a bucket that another region sends, and reply with the newest.
+        """Store a bucket's generation number from another region, and reply with the highest.
 
-        The generation is stored on a quorum only if the request is part of a bucket flush, or if
-        this region does not serve the bucket yet. Otherwise storing it on this node is enough: the
-        flush behind it has either reached its quorum here already, or has failed and guarantees
-        nothing.
+        A higher number empties the bucket (a *flush*, as in FLUSHDB). The number is stored on a
+        quorum only if a flush waits for the reply, or if this region does not serve the bucket yet.
+        Otherwise storing it on this node is enough: the flush that raised the number has either
+        reached its quorum here already, or has failed and guarantees nothing.
         """
         self._check_asker(request, asked)
         generation = _numbered(self._generations.of(request.key), request.number)

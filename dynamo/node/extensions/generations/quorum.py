@@ -37,8 +37,9 @@ def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
     for partition in range(view.ring.partitions):
         preference = view.ring.preference_list(partition, write.n, count)
         for replicas in preference.replica_sets:
-            # The missing nodes must be neither a quorum nor half of the replicas. In a sloppy
-            # quorum, any node can stand in for a replica.
+            # The `missing` nodes must be too few to form a read or write quorum on their own, and
+            # fewer than half of the replicas. In a sloppy quorum, any node can stand in for a
+            # replica.
             too_many = min(scaled_quorum(needed, len(replicas), write.n), (len(replicas) + 1) // 2)
             need = Need("R or W", too_many, among=None if write.sloppy else replicas)
             if first_unmet([need], missing) is None:

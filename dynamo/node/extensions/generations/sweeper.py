@@ -1,4 +1,4 @@
-"""Drops the keys of flushed bucket generations from this node's disk (`core/generations.py`).
+"""Frees the disk space of keys that a bucket flush (FLUSHDB) has deleted (`core/generations.py`).
 
 These keys form two ranges in each partition, so the work does not depend on what else is stored. No
 value is read, no tombstone is written, and no other node is asked. The chunks of large collections

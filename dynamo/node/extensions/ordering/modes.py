@@ -22,11 +22,11 @@ class UpdateMode(enum.Enum):
     """How an update is applied: whether it gets an ordering stamp, and needs a Paxos term.
 
     Attributes:
-        MERGE: the update is joined with concurrent updates.
-        CLAIM: like MERGE, for a conditional write with one winner, such as SET NX. The term keeps
-            it from succeeding concurrently with an ordered update while a new feature level or new
-            bucket properties spread through the cluster.
-        OVERWRITE: a plain SET in an ordered database.
+        MERGE: the update is merged with concurrent updates, as in a CRDT.
+        CLAIM: like MERGE, for a conditional write with one winner, such as SET NX. It needs a Paxos
+            term, which keeps it from succeeding concurrently with an ordered update while a new
+            feature level or new bucket properties spread through the cluster.
+        OVERWRITE: a plain SET in an ordered (linearizable) database.
         ORDERED: any other update in an ordered database.
     """
 

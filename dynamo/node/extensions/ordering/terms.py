@@ -29,8 +29,8 @@ from dynamo.storage.objects import ObjectStore
 FLOOR_LAG_US: Final = 10_000_000
 """The step by which the *floor* rises. Replicas refuse plain SETs stamped at or before the floor.
 
-An update that may delete its key first raises the floor to one or two steps behind the cluster
-time.
+The floor is a time. Before an update that may delete its key, the floor is raised until it is one
+to two steps behind the cluster time.
 """
 
 HANDOVER_S_MAX: Final = 0.5
@@ -161,8 +161,8 @@ class Terms(Part):
     def ballot_in(self, term: Term, *, may_delete: bool = True) -> bytes:
         """The ballot for an ordered update; b"" if `prepare` must be called first.
 
-        Only an update that may delete advances the floor (`FLOOR_LAG_US`) with the clock, because
-        each advance costs the replicas a disk flush.
+        Only an update that may delete its key raises the floor, the time up to which replicas
+        refuse the stamps of plain SETs (`FLOOR_LAG_US`). Each rise costs the replicas a disk flush.
         """
         floor_us = self._floor_us() if may_delete else self._promises.floor_us
         if not self._promises.has_promised(term.partition, term.name, floor_us):
@@ -225,8 +225,8 @@ class Terms(Part):
     async def _end_others(self, key: bytes, partition: int) -> tuple[bytes, int]:
         """Ask the primaries and the last coordinator to end their Paxos terms for a partition.
 
-        Lagging nodes are skipped. Returns the highest term and the highest floor that were
-        promised.
+        Lagging nodes are skipped. Returns the highest term and the highest floor for SET stamps
+        (`FLOOR_LAG_US`) that any answering node has promised.
         """
         view = self._view
         nodes = {view.me, *view.primaries(key), self.acceptor.coordinators.get(partition, view.me)}

@@ -4,12 +4,13 @@ A value is never dropped without a change of the clock, so equal clocks still me
 tombstone is an ordinary delete with a dot of its own, which every release can merge, repair and
 collect.
 
-1. The other primaries that answer report their clocks, and what this node lacks is fetched.
-   Eviction is decided on the merged state, so the key stays if any primary has extended its TTL. A
-   slow primary is skipped only if a majority has answered, not counting replicas that may have lost
-   writes.
-2. The tombstone covers exactly that merge, and hides what its values hid (`core/deaths.py`). A
-   concurrent write survives the tombstone, unless the key is a data type in a bucket with eviction.
+1. The other primaries that answer report their clocks, and this node fetches the versions that it
+   lacks. Eviction is decided on the merged state, so the key stays if any primary has extended its
+   TTL. A slow primary is skipped only if a majority has answered, not counting replicas that may
+   have lost writes.
+2. The tombstone covers exactly that merged state. Any value that the evicted values were hiding
+   stays hidden (`core/deaths.py`). A concurrent write survives the tombstone, unless the key is a
+   data type in a bucket with eviction.
 3. The tombstone is merged into the local copy and hints. These shrink, so even a full disk accepts
    it. Then the other primaries are sent it, without a quorum and without hints: repair brings it to
    the rest.

@@ -222,7 +222,7 @@ class DataTypeCoordinator(Coordinator):
         session: SessionState | None = None,
         is_typed: bool = False,
     ) -> DeleteResult:
-        """Store a tombstone for the versions in `context`, or else for those that a read finds.
+        """Store a tombstone for the versions in `context`; without one, for all that a read finds.
 
         Nothing is stored if the read finds no value, unless the value has expired: it may still be
         alive by another node's clock, or through a TTL extension in flight. Nothing is read if too

@@ -1,4 +1,4 @@
-"""Runs several ordered commands on one key as one update, with one read and one write.
+"""Runs several linearizable commands on one key as one update, with one read and one write.
 
 A *group* is an update whose operations are those of its *members*, as in a MULTI. Its members are
 the commands of a pipeline, or the updates that begin in one event loop iteration or have waited for
@@ -96,10 +96,11 @@ class UpdateGroups:
     def pipeline(
         self, first: AnyUpdateRequest, later: Iterable[AnyUpdateRequest]
     ) -> AnyUpdateRequest:
-        """Group `first` with as many `later` updates of its key as fit; `first` itself if none do.
+        """Combine `first` with the `later` updates of its key, up to the limits of one group.
 
-        None of the updates is started. If the group ends without ending its members, it had no
-        effect, and the caller runs them one by one.
+        Returns the group, or `first` if no update can join it. Nothing is started. If the group
+        finishes without completing its members, it had no effect, and the caller runs them one by
+        one.
         """
 
         def joining() -> Iterator[AnyUpdateRequest]:
@@ -168,7 +169,7 @@ class UpdateGroups:
         request.has_waited = True
 
     def _split(self, requests: Iterable[AnyUpdateRequest]) -> Iterator[list[AnyUpdateRequest]]:
-        """Split updates, in order, into consecutive lists that each fit into one group."""
+        """Split updates, in order, into lists that each stay within the limits of one group."""
         members: list[AnyUpdateRequest] = []
         count = size_bytes = 0
         earliest_s = latest_s = 0.0
@@ -176,7 +177,7 @@ class UpdateGroups:
         for request in requests:
             try:
                 its_bytes = request.steps.size_bytes(request)
-            except OverflowError:  # cannot be encoded, and will be refused later
+            except OverflowError:  # the update cannot be encoded, and is refused later
                 its_bytes = self._batcher.bytes_max
             its_count, its_needs = len(request.change.operations), _grouping_key(request)
             count, size_bytes = count + its_count, size_bytes + its_bytes

@@ -1,7 +1,7 @@
 """The Paxos steps of an ordered update. Rule numbers refer to `../ordering/__init__.py`.
 
-Until it has its stamp, an update has had no effect. So any obstacle before that raises `Outranked`,
-and `update.py` retries the update, perhaps at another coordinator.
+An update has no effect until it gets its ordering stamp. So any obstacle before that raises
+`Outranked`, and `update.py` retries the update, perhaps at another coordinator.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ PAUSE_S_MIN: Final = 0.002
 PAUSE_S_MAX: Final = 0.2
 
 PREPARE_S_MAX: Final = 1.0
-"""The longest wait for a ballot. The update is then routed again, as this node may be lagging."""
+"""The longest wait for a Paxos ballot. The update is then rerouted, as this node may be slow."""
 
 
 class Unreplicated(Outranked):

@@ -24,8 +24,8 @@ class UpdateAttempt(WriteAttempt):
 
     Attributes:
         settled_ms: data that expired by this time can no longer have its TTL extended (`Moment`).
-        term: the term in which it reads and writes. Its `read_condition` is its ballot, and its
-            `write_condition` its stamp.
+        term: the Paxos term of this attempt. The inherited `read_condition` holds its ballot, and
+            `write_condition` holds its ordering stamp.
         hold: the operation that locks or unlocks the key, if the update is part of a RENAME.
         round_trip_s: how long a majority takes to answer (`Updater._estimate_round_trip`).
         is_read_timed: the duration of this attempt's read is already included in `round_trip_s`.
@@ -33,7 +33,8 @@ class UpdateAttempt(WriteAttempt):
         pauses_left: how often its work on a large collection may still yield to the event loop.
         check_space: called with the key's state before and after the update, and the size of the
             new chunks. Raises `OutOfSpace`.
-        updated: the outcome of applying the update; `minted_by` is None if nothing changed.
+        updated: the outcome of applying the update.
+        minted_by: the actor in the dot of the new version; None if nothing changed.
         is_final: the update changed nothing, and a majority holds the state that it read.
     """
 
@@ -57,13 +58,13 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     """An update of a data type.
 
     Attributes:
-        mode: whether it is ordered or merged.
+        mode: whether the update is linearizable, or is merged with concurrent updates.
         known: what the client's session has seen of the key before.
         members: the updates that it combines, if it is a group made by this node (`groups.py`).
         is_pipeline: its members are pipelined commands of one client, not started individually.
         has_waited: it has waited for the read of another update, and does not wait again.
-        is_alone: its group was refused, so it joins no other.
-        results: one for each operation.
+        is_alone: its group was refused, so it now runs outside any group.
+        results: the result of each operation.
         clock: the encoded clock of the key afterwards.
     """
 
@@ -87,7 +88,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         return only if len(operations) == 1 and type(only := operations[0]) is MergeDumped else None
 
     def require_members(self) -> None:
-        """Refuse a group if a member was cancelled: a pop would remove an element for nobody."""
+        """Refuse a group if one of its updates was cancelled, as a popped element would be lost."""
         if not self.is_pipeline and None in map(attrgetter("on_done"), self.members):
             raise NotReady("a client of the group has left")
 

@@ -43,7 +43,8 @@ class ScriptRunner:
         """Apply a script. `work` counts the steps of all scripts of its update."""
         self._require_time(work)
         before, now_ms = work.steps, draft.moment.now_ms
-        # Scripts of one millisecond get different times, since rate limiters name entries by them.
+        # Scripts that run in the same millisecond see different microsecond times, because rate
+        # limiter scripts use the time as a unique entry name.
         self._offset_us = min(self._offset_us + 1, 999) if now_ms == self._last_ms else 0
         self._last_ms = now_ms
         result = run_script(self._sandbox, script, draft, work, self._audience, self._offset_us)

@@ -1,17 +1,18 @@
 """An update of a data type, step by step (`UpdateSteps.run`). Usually a batch does steps 1 to 4.
 
-In an ordered Redis database, `ordered.py` adds a ballot to step 2 and a stamp to step 3, and steps
-5 and 6 are not needed. Several commands on a key may take the steps together (`groups.py`).
+In an ordered (linearizable) Redis database, `ordered.py` adds a ballot to step 2 and a stamp to
+step 3, and steps 5 and 6 are not needed. Several commands on a key may take the steps together
+(`groups.py`).
 
-1. A primary coordinates. With `needs_first_primary` it is the first that can be reached, even if
-   this node is a primary too. One node then applies the key's updates, so their results follow
-   from each other.
+1. A primary coordinates. With `needs_first_primary` it is the first reachable primary, even if this
+   node is a primary too. One node then applies the key's updates, so their results follow from each
+   other.
 2. It reads R replicas. This takes the place of a client's context: without it, an assignment would
-   lose to an earlier one from a faster clock, and an increment to a delete that came before it.
+   lose to an earlier one from a faster clock, and an increment would lose to an earlier delete.
 3. Without yielding, it merges what it read into its own copy, joins the siblings, applies the
-   operations, and writes one value. That state is sent as any write is. Tombstone collection allows
-   S (`stragglers_s_max`) from reading a state to sending it (`node/tombstones/collector.py`), so S
-   counts from step 2.
+   operations, and writes one value. That state is sent as any write is. Tombstone collection
+   requires that a state is sent within `stragglers_s_max` of being read
+   (`node/tombstones/collector.py`), so that time limit starts in step 2.
 4. The state is sent even if nothing changed. Otherwise the retry of a failed delete would answer
    "missing" while only one replica has the tombstone.
 5. An operation that only one concurrent client may win (such as SET NX) needs a majority of the
@@ -20,7 +21,7 @@ In an ordered Redis database, `ordered.py` adds a ballot to step 2 and a stamp t
    acknowledged. Both may fail. Writes of other regions do not count: they arrive at any time, so
    their absence proves nothing.
 6. The other write may still arrive after that read. So the winner of a conditional write confirms
-   it by a second write, which makes it outrank all others in the join.
+   it by a second write, which makes it win against concurrent writes when siblings are merged.
 
 An update is never repeated, because an increment would count twice.
 """
@@ -129,13 +130,13 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                 if sender or not await forwarder.pass_on(request, self._writer.route_of(request)):
                     raise
                 return
-            except Outranked as error:  # it has had no effect yet
+            except Outranked as error:  # the update has had no effect yet
                 await ordered.begin_again(self._view, self._terms, request, error, pause_s)
             pause_s = next_pause_s(pause_s, ordered.PAUSE_S_MIN, ordered.PAUSE_S_MAX)
 
     async def _coordinate(self, request: AnyUpdateRequest) -> None:
         attempt = request.attempt
-        if isinstance(request.error, ChunksMissing | Unfinished):  # `store` retries these
+        if isinstance(request.error, ChunksMissing | Unfinished):  # `store` will retry
             request.error = None
         try:
             try:
@@ -264,7 +265,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     def changed(self, request: AnyUpdateRequest) -> NextStep | FallbackReason:
         attempt, updated = request.attempt, request.attempt.updated
         assert updated is not None, "it has been applied"
-        if attempt.term is not None and updated.is_stamped:  # the next update builds on it
+        # Record the stamp, because the key's next update must build on this write.
+        if attempt.term is not None and updated.is_stamped:
             attempt.term.last_stamps[request.encoded] = attempt.write_condition
         if not attempt.written or attempt.is_final:
             return NextStep.ANSWER

@@ -151,7 +151,7 @@ class Updater:
             request.attempt.settled_ms = 0
 
     async def read_before(self, request: AnyUpdateRequest, until_s: float) -> None:
-        """Read all reachable replicas, if the read of R has missed writes that the client saw.
+        """Read all reachable replicas, if the quorum read missed writes that the client saw.
 
         Only a removal fails if its context is still not found. Any other operation counts as
         concurrent with the missed writes.

@@ -38,7 +38,7 @@ from dynamo.rpc.messages.space import SpaceForKey
 _SWAPPED_BYTES_MAX: Final = 2**16
 """If an update makes more bytes of new chunks than this, it needs space for old and new chunks.
 
-So many new chunks may be stored before the chunks that they replace are freed.
+In so large an update, new chunks may be stored before the chunks that they replace are freed.
 """
 
 _TOMBSTONE_BYTES: Final = 2**12
@@ -74,7 +74,7 @@ class UpdateWriter:
                 await self._copy_chunks_to_new_replicas(request, until_s)
             if self.space.may_lack(request.encoded, request.write):
                 if type(request.change) is GroupUpdate:
-                    # After `NotReady`, a sender would make another primary the coordinator.
+                    # Not `NotReady`: that error would make a forwarding node try another primary.
                     raise Overloaded("space is short, so each command is judged alone")
                 spaces = await self.space.ask(request.encoded)
                 attempt.check_space = partial(self._check_space, request, spaces)
@@ -144,7 +144,7 @@ class UpdateWriter:
         self.space.check(request.encoded, request.write, spaces, size_bytes, is_removal=is_removal)
 
     async def _wait_for_quorum(self, request: AnyUpdateRequest) -> None:
-        """Wait for the quorum. A removal that did not fit is resent, and may use reserved space."""
+        """Wait for the quorum. A removal refused for lack of space is resent to use the reserve."""
         attempt, writer = request.attempt, self._writer
         try:
             await writer.until_met(request)
@@ -208,7 +208,7 @@ def _has_quorum_without(request: AnyUpdateRequest, route: Route, nodes: Containe
 
 
 def _group_may_contain_removal(request: AnyUpdateRequest) -> bool:
-    """Whether this is a group with a command that, run alone, might use the space for removals."""
+    """Whether this is a group with a command that, run alone, might count as a removal."""
     update = request.change
     return type(update) is GroupUpdate and any(
         adds_no_data(one) or type(one) is Script for one in update.operations

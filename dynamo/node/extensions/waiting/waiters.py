@@ -7,7 +7,8 @@ wrong wake-up costs one empty pop. No wake-up is missed, for these reasons:
    node that has the ticket. Tickets are moved when primaries fail, return or move.
 2. A primary wakes waiters based on the contents of its copy (`wait_queues.py`), so a ticket may
    arrive after the push.
-3. Whenever a message fails, or a primary has lost the tickets, it is sent all of them again.
+3. Whenever a message fails, or a primary has lost the tickets, that primary is sent all of this
+   node's tickets again.
 4. While no majority can be reached, the waiter is woken at each renewal. Its pop is then routed
    through another node, or fails.
 

@@ -81,13 +81,13 @@ class Read:
 
         Args:
             ctx: the node that coordinates.
-            time: the time by which values expire.
+            time: the cluster time, which decides when values expire.
             senders: send requests to the replicas.
             key: encoded key.
             route: the nodes to ask.
             quorum: the answers that are needed.
             notes: the record for the receipt, if the client wants one.
-            condition: see `WriteAttempt.read_condition`.
+            condition: the Paxos ballot to send with the read; empty if there is none.
 
         Raises:
             QuorumError: too few nodes can be asked. The request had no effect (`definite`).

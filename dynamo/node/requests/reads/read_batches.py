@@ -3,7 +3,7 @@
 A batch handles only the usual case: enough primaries answer from complete copies, with the same
 clock, and the key exists or `notfound_ok` is set. If a peer takes longer than its 95th percentile,
 the next primary is asked as well. In any other case the key's answers go to a `Read`, which asks
-the remaining primaries at once and decides by its tally.
+the remaining primaries at once and counts their answers towards the quorum.
 
 A read with a Paxos ballot also accepts a peer that is behind this node, as is usual while a key is
 being written. The merge of the two answers is this node's copy, and the write that follows repairs
@@ -48,11 +48,11 @@ class _BatchedRead(Struct, eq=False):
 
     Attributes:
         sources: the nodes that are asked for the object. The others are asked for its clock.
-        answers: those objects and clocks, and when they came.
+        answers: by node, the object or clock that it has returned, and the arrival time.
         hedges: how many extra primaries were asked because others were slow.
         is_open: the batch may still complete this read.
-        is_unanimous: no peer is behind.
-        of_all: the read of all primaries that has taken over, and gets the further answers.
+        is_unanimous: all answers so far have the same clock.
+        of_all: the slow-path read of all primaries, after a fallback. Later answers go to it.
     """
 
     request: AnyKeyRequest
@@ -104,7 +104,7 @@ class ReadBatches:
         ctx, me, route_of = self.ctx, self.ctx.me, self._view.route
         questions, keys, last = _OutgoingReads(self), [], None
         for request in requests:
-            quorum, route = request.read, request.attempt.route  # a write has its route already
+            quorum, route = request.read, request.attempt.route  # only a write has a route yet
             if (
                 route is None
                 or quorum.n != request.write.n

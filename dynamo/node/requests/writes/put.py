@@ -77,7 +77,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
             return
         if request.error is not None:  # set by a batch that had only this key request
             request.result()
-        if not isinstance(request.phase, Writing):  # otherwise a batch has taken steps 2 and 3
+        if not isinstance(request.phase, Writing):  # otherwise a batch has done steps 2 and 3
             # 2. The context says which versions the client has seen, and so replaces (4.4).
             put = request.change
             put.context = await self.whole(put.key, put.context, request.write, request.deadline_s)

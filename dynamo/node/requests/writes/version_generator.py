@@ -86,7 +86,7 @@ class VersionGenerator:
 
         Args:
             ctx: the node.
-            time: the time by which values expire.
+            time: the cluster time, which decides when values expire.
             stores: its copies and hints.
             settled_ms: for an encoded key, the time up to which this node has seen all changes of
                 its expiry.

@@ -14,8 +14,8 @@ answer. Then C times out. The stand-in D is sent the write, and keeps it as a hi
 An overloaded primary is not replaced. A stand-in would have to store the write and later hand it
 over, which is additional work while there is too much already. The coordinator keeps the hint, as
 its disk has the state anyway. The price is that this replica is missing from W, so clients get an
-error about the overload. Nor is a primary replaced that refuses because of the epoch: reads reach
-it, so they would not ask its stand-in.
+error about the overload. Nor is a primary replaced that refuses because its placement epoch
+differs: reads still reach that primary, so they would not ask its stand-in.
 
 A node that refuses for a temporary reason is asked again (`WriteHooks`).
 
@@ -72,7 +72,7 @@ class WriteHooks(Protocol):
     """Callbacks through which extensions handle replicas' refusals of a write. Keys are encoded."""
 
     def frees_space(self, key: bytes) -> bool:
-        """Whether a node that had no space for this key frees some when it is asked again."""
+        """Whether a node that had no space for this key will free space if the write is retried."""
 
     def on_full(self, node: NodeId) -> None:
         """Note that a node had no space for a write."""
@@ -429,7 +429,7 @@ def _too_few_nodes(tally: Tally) -> QuorumError:
 
 
 def no_space_on(nodes: Iterable[NodeId], *, evicts: bool) -> str:
-    """The error message for a write that did not fit. `evicts`: the bucket has eviction enabled."""
+    """The error message for nodes that lack disk space. `evicts`: the bucket has eviction on."""
     remedy = "let more keys be evicted (TTLs, or allkeys-random)"
     return (
         f"no free space on {', '.join(sorted(nodes))}: delete keys,"

@@ -78,7 +78,7 @@ class LargeKeySender:
         tasks: Tasks,
         on_loss: Callable[[float], None],
     ) -> None:
-        """`on_loss` is called for each key counted in `losses`, with its oldest write's time."""
+        """`on_loss` gets the time of the oldest unsent write of each key counted in `losses`."""
         self.losses = 0
         self._on_loss = on_loss
         self._ctx = ctx
