@@ -108,7 +108,7 @@ def pytest_runtest_makereport(
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:  # noqa: ANN401  no type in pytest 8.3
-    """Print, for each simulated test that passed, how many seeds and requests met faults."""
+    """Print, for each simulated test that passed, how many seeds and requests faults affected."""
     lines = [
         f"{report.nodeid}: {summary}"
         for report in terminalreporter.stats.get("passed", ())

@@ -78,9 +78,10 @@ class Mesh:
         routes: Mapping[Link, Route] | None = None,
         avoid: Collection[int] = (),
     ) -> None:
-        """Nothing starts yet. `nodes` includes later joiners; `clock_s` times the faults.
+        """Describe the proxies, without starting them.
 
-        No proxy takes a port of `nodes`, or one of `avoid`.
+        `nodes` includes the nodes that will join later. `clock_s` gives the faults' timestamps. No
+        proxy listens on a port of `nodes`, or on a port in `avoid`.
 
         Raises:
             SettingError: a name is invalid or used twice, or a bypassed link does not exist.

@@ -50,9 +50,9 @@ class ActiveFaults:
                 del self._faults[key]
 
     def heal(self, source: str, target: str, nodes: Collection[str]) -> None:
-        """End the faults between `source` and `target`, all faults of `source`, or else all.
+        """End the faults between `source` and `target`, except for kills and pauses.
 
-        Kills and pauses are not ended.
+        Without `target`, end all faults of `source`. Without either, end the faults of all nodes.
         """
         targets: set[Target] | None = None
         if source or target:

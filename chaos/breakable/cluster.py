@@ -32,8 +32,8 @@ _Work = Callable[[ClusterControl], Coroutine[None, None, str]]
 class Change:
     """The result of a fault or repair method, such as `split` or `heal`.
 
-    `await` and `str` wait until the nodes have noticed the change, and return a line on its
-    effects.
+    `await` and `str` wait until the nodes have noticed the change, and return one line of text
+    that describes its effect on clients.
     """
 
     def __init__(self, noticed: Future[str]) -> None:
@@ -94,7 +94,10 @@ class BreakableCluster(FaultCalls[Fault]):
     """
 
     def __init__(self, nodes: int = NODES_DEFAULT, *, data_dir: Path | str | None = None) -> None:
-        """Starts nothing yet. `data_dir` keeps the logs; an earlier cluster in it is deleted."""
+        """Describe the cluster, without starting it.
+
+        The nodes' logs are kept in `data_dir`. An earlier cluster in that directory is deleted.
+        """
         if type(nodes) is not int or nodes < 1:
             raise SettingError(f"`nodes` is a number from 1, not {nodes!r:.40}")
         self._count, self._data_dir = nodes, data_dir
@@ -176,7 +179,7 @@ class BreakableCluster(FaultCalls[Fault]):
         return Change(self._change(lambda control: control.leave(nodes)))
 
     def reset(self) -> Change:
-        """Restart the cluster healed, empty, and with its first members, at the same addresses."""
+        """Restart the cluster at the same addresses: original members, no faults, no data."""
         return Change(self._change(ClusterControl.reset))
 
     @property

@@ -280,7 +280,7 @@ class ClusterControl:
             raise ClusterError(f"the change has begun and goes on, but {error}") from error
         await self._noticed()
 
-    # -- what all verbs share --------------------------------------------------------------------
+    # -- helpers for all fault and repair methods ------------------------------------------------
 
     @property
     def _serving(self) -> list[NodeProcess]:
@@ -329,7 +329,8 @@ class ClusterControl:
     async def _repaired(self, names: Collection[str]) -> str:
         """Apply the remaining faults, and wait until all deliverable hints are delivered.
 
-        Returns a line on the faults, the hints and, if no split remains, the keys in conflict.
+        Returns one line that describes the faults, the hints and, if no split remains, the keys
+        with siblings.
         """
 
         async def why_undelivered() -> str:

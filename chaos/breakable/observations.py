@@ -1,4 +1,4 @@
-"""Asks the nodes who is up, which hints wait, and which keys are in conflict."""
+"""Asks the nodes which peers are up, which hints are undelivered, and which keys have siblings."""
 
 import asyncio
 from collections import Counter

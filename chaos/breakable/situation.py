@@ -93,7 +93,7 @@ class Situation(Struct, frozen=True, kw_only=True):
         ]
 
     def meaning(self, primaries: Sequence[Sequence[str]]) -> str:
-        """A sentence on which nodes reach a majority quorum, given each partition's primaries."""
+        """Say which nodes can reach a majority quorum, given each partition's primaries."""
         if self._slow_links:
             worst = Situation(nodes=self.nodes, cuts=[*self.cuts, *self._slow_links])
             return f"Such slow links may act like cut ones. At worst: {worst.meaning(primaries)}"

@@ -1,13 +1,14 @@
-"""The Redis commands on each key are linearizable (`model/commands.py`).
+"""Checks that the Redis commands on each key are linearizable (`model/commands.py`).
 
-This module is a model for `order_search.py`. The shortcuts for registers do not hold for commands
-that both read and write, so it prunes the search in two other ways:
+Each key stores an integer. This module is the sequential model for `order_search.py`, which places
+the commands in an order, one by one. The shortcuts for registers are not valid for commands that
+both read and write, so this model prunes the search in two other ways:
 
 * A command with an unknown outcome may take effect at any later time, so it is placed only right
-  before a reply that needs it. The number in that reply shows which such commands are needed, so
-  they add no branch to the search.
-* A key can hold most numbers only once. So the search does not move past a number while a command
-  that saw this number has yet to be placed.
+  before a reply that cannot be explained without it. The integer in that reply shows which such
+  commands are needed, so they add no branch to the search.
+* Most integers can be the key's value only once. So the search does not advance the value past an
+  integer while a command that saw this integer has yet to be placed.
 """
 
 import math
@@ -103,7 +104,7 @@ def _search(
 
 
 class _CommandSearch(OrderSearch[Operation, int]):
-    """Searches for an order of the commands on one key. The state is the number that it holds.
+    """Searches for an order of the commands on one key. The state is the key's integer value.
 
     `furthest` is the latest reply that any partial order has reached; it is reported on failure.
     """

@@ -1,4 +1,4 @@
-"""With strict quorums and R + W > N, no read misses a write acknowledged before it began.
+"""Checks that strict quorum reads with R + W > N miss no write acknowledged before they began.
 
 Every read quorum then shares a node with every write quorum (Dynamo 4.5), and the same holds with
 PR + PW > N. Two cases are left out, because a correct store fails in them too: reads after a node

@@ -1,7 +1,7 @@
-"""A request with PR or PW succeeds only if that many primaries of its key can be reached.
+"""Checks that a request with PR or PW succeeds only if it can reach that many primaries.
 
-The rule reports only certain violations. It considers only the faults that were active during the
-whole request, and assumes that any nodes which still reach each other could relay the request.
+The rule reports only violations that it can prove. It considers only the faults that were active
+during the whole request, and assumes that any nodes which reach each other could relay the request.
 """
 
 from collections.abc import Sequence
@@ -42,7 +42,8 @@ def check(trial: Trial) -> RuleOutcome:
     return ruled(
         RULE,
         trial,
-        # If a probe failed, traffic may have passed a cut, and a breach proves nothing.
+        # The probes test the fault injection. If a probe failed, traffic may have crossed a cut
+        # link, and a violation proves nothing.
         is_safety=all(probe.passed for probe in trial.head.probes),
         kept=f"{counted(beyond_reach, 'request')} could reach too few primaries; none succeeded",
         broken=f"of {counted(beyond_reach, 'request')} that could reach too few primaries",
@@ -54,7 +55,8 @@ def _reachable(trial: Trial, request: Operation) -> set[str]:
     """The nodes that the request's node could reach, directly or through other nodes."""
     faults = [fault for fault in trial.head.faults if _lasted_through(fault, request)]
     ways = [*map(Way.parse, _targets(faults, "cut"))]
-    # The kind of cut is not known here, so take the pairs that both kinds separate.
+    # It is not known here whether the cut drops bytes or refuses connections, so take the pairs of
+    # nodes that are separated in both cases.
     apart = unanswered(ways, CutKind.DROP) & unanswered(ways, CutKind.REFUSE)
     running = set(trial.head.nodes).difference(_targets(faults, "kill", "pause"))
     found = {request.node}

@@ -1,1 +1,1 @@
-"""`dynamo demo`: a breakable cluster with verbs for the shell and a live page."""
+"""`dynamo demo`: a local cluster, with subcommands that inject faults and a live web page."""

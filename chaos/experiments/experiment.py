@@ -45,10 +45,12 @@ class Experiment(ABC):
         hypothesis: the claim that it tests.
         faults: what is broken, and for how long.
         must_hold: what the store promises throughout.
-        predicted: what should be measured, in words.
-        meets: situations that a run must reach; see `checkers/coverage.py`.
+        predicted: the expected measurements, in words.
+        meets: situations that must occur in a run, such as siblings or a stored hint; see
+            `checkers/coverage.py`.
         calm_trials: the trials that deliberately have no fault.
-        safety: its own rules that are checked in each trial, however busy the machine is.
+        safety: the experiment's own safety checks, which each trial must pass however busy the
+            machine is.
         expect: functions that derive further findings from the trials.
         is_simulable: its `perform` does only what its trial plans declare, so it can be simulated.
     """

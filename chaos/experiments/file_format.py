@@ -65,7 +65,7 @@ class Load(Struct, frozen=True):
 
 
 class TimedFault(Struct, frozen=True):
-    """A `[[faults]]` table: a fault, and when it begins after the initial fault-free phase."""
+    """A `[[faults]]` table: one fault. `at_s` counts from the end of the fault-free phase."""
 
     fault: Annotated[str, Meta(description='a text such as "split n1,n2 n3,n4,n5"')]
     at_s: Annotated[float, Meta(ge=0, le=600, description="seconds from 0 to 600")] = 0

@@ -59,7 +59,7 @@ class Contender(NamedTuple):
 
     @property
     def has_lists(self) -> bool:
-        """Whether the store supports lists. Merging databases refuse them."""
+        """Whether the store supports lists. Eventually consistent Redis databases do not."""
         return not self.mode.sloppy and self.store is not StoreKind.REGIONS
 
 

@@ -1,4 +1,7 @@
-"""E44: an ordered and a merging Redis database get the same commands under the same faults."""
+"""E44: compares a linearizable ("ordered") and an eventually consistent ("merging") Redis database.
+
+Both get the same commands under the same faults.
+"""
 
 from collections.abc import Iterator, Sequence
 from random import Random

@@ -1,8 +1,9 @@
 """Experiment M: every quorum mode under every fault. It yields the chart called the CAP map.
 
-Unanswered requests and stale reads are counted on registers, once for each quorum, since conflict
-resolution does not affect them. Lost writes are counted on sets, because overwriting a register is
-intended and no loss. The linearizable Redis database uses strings and counters instead.
+Unanswered requests and stale reads are counted on registers (keys that each write overwrites), once
+for each quorum setting, since conflict resolution does not affect them. Lost writes are counted on
+sets that clients add to, because overwriting a register is intended and is not a loss.
+The linearizable Redis database uses strings and counters instead.
 """
 
 import dataclasses
@@ -164,7 +165,7 @@ def _interval(share: Share, *, is_promised: bool) -> Interval | None:
 
 
 def _additions(trial: Trial, mode: Mode) -> Iterator[tuple[Hashable, bool]]:
-    """For each acknowledged set addition or increment: its set or counter, and if it was lost."""
+    """Yield (set or counter, whether lost) for each acknowledged set addition or increment."""
     if not mode.linearizable:
         for number, one in enumerate(additions.sets_of(only(trial, SETS), mode)):
             yield from ((number, element in one.lost) for element in sorted(one.acknowledged))
@@ -222,7 +223,7 @@ class Matrix(Experiment):
     def __init__(
         self, faults: Sequence[str] = FAULTS, *, light: bool = False, calm: bool = True
     ) -> None:
-        """Run these `faults`. `light` halves the keys, and `calm` adds a trial without a fault."""
+        """Plan a trial per fault. `light` uses half the keys; `calm` adds a fault-free trial."""
         self._has_calm = calm
         self._is_light = light
         self._faults = tuple(fault for fault in FAULTS if fault in faults)

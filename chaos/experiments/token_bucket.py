@@ -57,7 +57,7 @@ def service(trial: Trial) -> Findings:
 
 
 def counted_once(trial: Trial) -> RuleOutcome:
-    """Check that the script calls are linearizable, as they must be in any ordered database."""
+    """Check that the script calls are linearizable, as the database promises for its updates."""
     return commands.check(trial, [REDIS.name])
 
 

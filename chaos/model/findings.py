@@ -185,11 +185,13 @@ class CapDot(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         fault: the fault's name; "none" for the trial without a fault.
-        unavailable: percent of requests without an answer; None if the mode only had additions.
-        stale: percent of reads that missed an acknowledged write; None in the same case.
+        unavailable: percent of requests without an answer; None if the mode was only run with set
+            additions, which measure lost writes.
+        stale: percent of reads that missed an acknowledged write; None when `unavailable` is.
         lost: percent of acknowledged writes that were lost.
-        requests: the number of requests behind `unavailable`; they went to `keys` different keys.
-        additions: the number of acknowledged writes behind `lost`.
+        requests: the sample size of `unavailable`; these requests went to `keys` different keys.
+        additions: the sample size of `lost`: the number of acknowledged set additions or
+            increments.
         unavailable_interval: the confidence interval of `unavailable`. Each of the three intervals
             is None if the store guarantees 0 % and 0 % was measured.
     """

@@ -50,15 +50,16 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
     """The consistency settings of a client's requests: quorums and conflict resolution.
 
     Attributes:
-        r: replicas that must answer a read.
-        w: replicas that must hold a write.
+        r: how many replicas must answer a read.
+        w: how many replicas must store a write.
         sloppy: whether stand-ins take the place of replicas that cannot be reached.
-        conflicts: what becomes of concurrent writes.
-        n: replicas of a key; fewer than three only with siblings.
-        token: a client sends the session token of its last answer; only with siblings.
-        linearizable: the database has `linearizable_reads`; only for ordered Redis databases.
-        pr: primaries that must answer a read, even if it is sloppy; not for Redis databases.
-        pw: primaries that must hold a write, with the same conditions as `pr`.
+        conflicts: how concurrent writes are resolved.
+        n: the number of replicas of a key. Fewer than three requires `Conflicts.SIBLINGS`.
+        token: a client sends the session token of its last answer. Requires `Conflicts.SIBLINGS`.
+        linearizable: the database has the property `linearizable_reads`. Only for Redis databases
+            whose updates are linearizable.
+        pr: how many primaries must answer a read, even a sloppy one. Not for Redis databases.
+        pw: how many primaries must store a write, even a sloppy one. Not for Redis databases.
     """
 
     r: int

@@ -160,7 +160,8 @@ class Verb(NamedTuple):
     Attributes:
         example: correct usage, shown in the message for a syntax error.
         groups: how many groups of nodes it takes.
-        extra: the one other field of `FaultSpec` that it takes, if any.
+        extra: the name of the optional `FaultSpec` field that this kind uses, such as `delay_ms`;
+            "" if it uses none.
     """
 
     example: str

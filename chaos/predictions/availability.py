@@ -1,21 +1,21 @@
 """Predicts exactly which requests can be answered under a fault, from each key's preference list.
 
-Relies on what the store does once every node knows whom it reaches; until then requests also fail
-by waiting, and nothing is predicted for that time:
+The prediction holds once every node's failure detector has noticed the fault. Until then, requests
+also fail by timeout, and nothing is predicted. It assumes that the store behaves as follows:
 
-* A read is coordinated where it arrives (Dynamo 6.4). It asks the primaries that its coordinator
-  reaches and, if sloppy, for each of the others the next stand-in that it reaches. R good answers
-  are enough, and "I hold nothing" is one: from a stand-in it counts once no primary's is awaited.
-* A write is coordinated by a primary. Any other node hands it to the primaries of the preference
-  list that it reaches, one after the other, until one reaches enough. A primary that was asked
-  itself hands nothing on. A node that reaches no primary coordinates the write itself, which helps
-  only if it is sloppy.
-* W counts distinct nodes that the coordinator reaches, itself among them, and no more than N are
-  asked: W=3 cannot be met by two nodes, sloppy or not.
+* The node that receives a read coordinates it (Dynamo 6.4). It asks the primaries that it reaches.
+  A sloppy read replaces each unreachable primary by the next reachable stand-in. R successful
+  answers are enough. "Not found" is such an answer, but from a stand-in it counts only once no
+  primary's answer is pending.
+* A primary coordinates a write. Any other node forwards the write to the primaries that it reaches,
+  one after the other, until one of them reaches a quorum. A primary never forwards a write. A node
+  that reaches no primary coordinates the write itself, which can succeed only with a sloppy quorum.
+* W counts the distinct nodes that the coordinator reaches, including itself, and at most N nodes
+  are asked. So two nodes cannot meet W=3, even with a sloppy quorum.
 * PR and PW count only the primaries among the nodes that answer.
 * A deletion with a context is a write.
 
-`reaches` is about a request *and* its reply: a link on which either is lost does not count.
+`reaches(a, b)` is true only if both a request from `a` to `b` and its reply arrive.
 """
 
 from collections import Counter

@@ -100,7 +100,7 @@ def in_words(dots: Sequence[CapDot]) -> str:
 
 
 def sample_in_words(dots: Sequence[CapDot]) -> str:
-    """A sentence on the sample size: how many requests and keys each row is based on."""
+    """A sentence that gives the sample size: how many requests and keys each row is based on."""
     asked = [dot for dot in dots if dot.requests] or dots
     keys, requests = fmean(dot.keys for dot in asked), fmean(dot.requests for dot in asked)
     return (
@@ -110,13 +110,13 @@ def sample_in_words(dots: Sequence[CapDot]) -> str:
 
 
 def format_cost(dot: CapDot, column: Column) -> str:
-    """Format one cost. Lost additions also show their sample size, which differs between rows."""
+    """Format one percentage. Lost writes also show their sample size, which differs by row."""
     has_count = column is COLUMNS[-1] and dot.lost_interval is not None
     return rounded(column.of(dot)) + f" of {dot.additions:,}" * has_count
 
 
 def cells_of(dot: CapDot) -> dict[str, str]:
-    """Each cost with its interval, such as `45 % (36-54)`."""
+    """The table cells of one result: each percentage with its interval, such as `45 % (36-54)`."""
     return {column.name: _cell(dot, column) for column in COLUMNS}
 
 

@@ -134,7 +134,7 @@ def _make(directory: Path) -> None:
 
 
 def _runs_in(directory: Path) -> tuple[str, list[Path]]:
-    """Find the runs that a directory of an experiment set, a run or a trial belongs to.
+    """Find the runs for `directory`, the output of an experiment set, a run or a trial.
 
     Returns the name of the set ("" if it is none), and the directories of the runs.
     """
@@ -148,7 +148,7 @@ def _runs_in(directory: Path) -> tuple[str, list[Path]]:
 
 
 def arguments_of(directory: Path) -> list[str]:
-    """The arguments of `dynamo chaos` that repeat a run or a set.
+    """The arguments of `dynamo chaos` that repeat a run, or a set of experiments.
 
     Raises:
         RecordingError: the directory does not record the command.
@@ -166,7 +166,7 @@ def arguments_of(directory: Path) -> list[str]:
 
 
 def report(directory: Path, console: Console) -> Verdict:
-    """Judge a run or a set again from its files, and rewrite its reports.
+    """Check a recorded run, or set of experiments, again, and rewrite its reports.
 
     Raises:
         RecordingError: the files are missing or broken, or are not what the experiment records.

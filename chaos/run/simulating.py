@@ -1,4 +1,4 @@
-"""Runs an experiment in the simulation: the same trials, on virtual time, from the seed alone."""
+"""Runs an experiment in the simulation, on virtual time. The seed determines the result."""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

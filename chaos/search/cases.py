@@ -30,8 +30,8 @@ class TimedFault:
 
     Attributes:
         at: the fault begins when the request with this number is sent inside `under_faults`,
-            counted from 1. With 0 it begins before the first, and `lasts_s` counts from when the
-            nodes have noticed it.
+            counted from 1. With 0, the fault begins before the first request, and `lasts_s` counts
+            from when the nodes have noticed the fault.
     """
 
     spec: FaultSpec
@@ -100,8 +100,8 @@ class Run:
         work_intervals_s: for each call of `under_faults`, when its coroutines began and ended.
         recoveries: for each recovery from faults, when it ended and how many hints were delivered.
         error: what the test raised.
-        place: the error's type and the application's lines in its traceback. Two runs with equal
-            values count as the same failure.
+        place: the signature of the failure: the error's type and the application's lines in its
+            traceback. Two runs with equal signatures count as the same failure.
         digest: a hash of all network traffic and its timing, up to the end of the test.
     """
 

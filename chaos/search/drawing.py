@@ -15,7 +15,8 @@ failure detection. For `lose-replies` it is the fraction of long faults."""
 
 _LONG_S: Final = (2.0, 2.0, 3.0, 5.0, 5.0, 8.0, 15.0)
 _SPLIT_S: Final = (5.0, 5.0, 8.0)
-"""The durations of a long split. Both sides make progress only after the nodes have noticed it."""
+"""The durations to draw from for a long split. None is short, because both sides make progress only
+after the nodes have noticed the split."""
 
 _TOTAL_FAULT_S_MAX: Final = 8.0
 """Once the faults of a seed last this long in total, further faults are brief, because simulating
@@ -59,8 +60,8 @@ def _separate_clients(aim: _TargetRequest) -> FaultSpec:
     rest = aim.but(aim.node, other)
     count = (len(rest) + aim.rng.randint(0, 1)) // 2
     sides = [[aim.node, *aim.rng.sample(rest, count)] for _ in range(4)]
-    # Prefer a split with a primary on each side, since a careful client does not update a key
-    # without reaching one.
+    # Prefer a split with a primary of the key on each side, since a client may decline to update a
+    # key when it reaches no primary.
     return aim.split(max(sides, key=lambda side: 0 < len({*side} & {*aim.primaries}) < 3))
 
 
@@ -103,7 +104,7 @@ _KINDS: Final[Sequence[tuple[str, int, Callable[[_TargetRequest], FaultSpec]]]] 
 def draw(
     seed: int, work: Sequence[SeenRequest], nodes: Sequence[str], verbs: Collection[str]
 ) -> Case:
-    """Draw up to three faults of different kinds; fewer if `work` has few requests."""
+    """Draw up to three faults of different kinds; fewer if there are few requests (`work`)."""
     rng = random.Random(f"faults/{seed}")
     asked = sorted({request.node for request in work})
     kinds = [kind for kind in _KINDS if kind[0] in verbs]

@@ -22,7 +22,7 @@ WHY_RUNS_DIFFER: Final = (
 
 
 def failure_report(finding: Finding, tally: Tally, test_id: str, *, is_known: bool = False) -> str:
-    """The text after pytest's traceback. `is_known` means that an earlier pytest run found it."""
+    """The text after pytest's traceback. `is_known`: an earlier pytest run found the case."""
     run = finding.run
     parts = [
         _wrapped(_headline(finding, tally, is_known)),

@@ -118,8 +118,8 @@ async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run
             case=case,
             began_s=began_s,
             ended_s=world.loop.time(),
-            # Copied, because stopping the simulation closes the connections, which changes the
-            # originals.
+            # Copy the requests, because stopping the simulation closes the connections, which
+            # changes the logged requests.
             requests=sorted(map(replace, log.requests), key=lambda request: request.sent_s),
             work=[*map(replace, injector.work)],
             work_intervals_s=injector.work_intervals_s,

@@ -49,7 +49,7 @@ class Finding:
     Attributes:
         run: the simplest failing run.
         drawn: the original case, before shrinking.
-        repeats: a second run gave the same trace and the same failure.
+        repeats: the failure is reproducible: a second run gave the same trace and the same failure.
         fails_throughout: the test also fails if the faults last for the whole of `under_faults`.
     """
 
@@ -61,7 +61,7 @@ class Finding:
 
 @dataclass(slots=True)
 class Tally:
-    """The counts of a search: seeds that `passed`, `failed`, or `missed` every request.
+    """The seeds of a search that `passed`, `failed`, or whose faults hit no request (`missed`).
 
     `requests` counts the requests that faults affected in the seeds that passed.
     """

@@ -38,8 +38,9 @@ def _with_fewer_faults(faults: Faults) -> Iterator[Faults]:
     if len(faults) < 2:
         return
     yield from combinations(faults, 1)
-    # Alone, a fault may hit other requests, or too few. So also try each fault with the longest
-    # duration, from the start of each fault and from the very beginning.
+    # Without the other faults, a fault may hit different requests, or too few. So also try each
+    # fault alone with the longest duration, beginning where any of the faults began, or before the
+    # first request.
     for fault in faults:
         for at in dict.fromkeys((*(one.at for one in faults), 0)):
             yield (replace(fault, at=at, lasts_s=DURATIONS_S[-1]),)

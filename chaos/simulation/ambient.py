@@ -31,7 +31,8 @@ def _replacement(
 ) -> Callable[..., object]:
     """A function that calls `simulated` during a simulation, and `original` otherwise.
 
-    It decides at each call, because a module that is imported during one run keeps the function.
+    It decides at each call, because a module that is imported during a simulation may keep a
+    reference to this function after the simulation has ended.
     """
 
     def stand_in(*args: object) -> object:
@@ -52,8 +53,8 @@ _SIMULATED: Final[dict[Any, Callable[..., object]]] = {
 }
 _REPLACEMENTS: Final = {id(real): _replacement(real, ours) for real, ours in _SIMULATED.items()}
 
-# (owner, name, value) of the functions that replace the raising guards of `seal.py`. The functions
-# of `random` are the originals, since `ambient` seeds their shared generator.
+# (owner, name, value) of the functions to install where `seal.py` has put guards that raise. For
+# `random` these are the original functions, since the simulation seeds their shared generator.
 _UNGUARDED_FUNCTIONS: Final[list[tuple[object, str, object]]] = [
     *((time, name, getattr(time, name)) for name in ("time", "time_ns")),
     *((random, name, getattr(random, name)) for name in random.__all__),

@@ -7,8 +7,8 @@
 
 The loop's functions for connections and servers are redirected to the simulated network, so any
 library that is built on them works. A socket object can be made and bound, which aiohttp does
-before it hands one to the loop, but it never carries a byte. Threads and other addresses raise
-`Escaped`.
+before it hands one to the loop, but it never carries a byte. Starting a thread, or connecting to
+an address outside the simulation, raises `Escaped`.
 """
 
 import asyncio

@@ -50,11 +50,11 @@ class Host:
     """A machine, with at most one process that uses the network.
 
     Attributes:
-        name: as in addresses.
-        process: what runs there; None if nothing does.
+        name: the host name, as used in addresses.
+        process: the process that runs on this host; None if there is none.
         powered: the machine is on, so its kernel answers even without a process.
         listening: the protocol factory for each listening port.
-        ends: this host's ends of its connections.
+        ends: this host's endpoints of its connections.
         follows: other hosts whose network faults also apply to the connections that this host
             opens.
     """
@@ -166,7 +166,7 @@ class End(asyncio.Transport):
 
     Attributes:
         process: the simulated process that owns this end.
-        gone: the protocol was told, or never will be, that the connection is over.
+        gone: the protocol's `connection_lost` has been called, or never will be.
         tap: an observer of the bytes sent and received, if any.
     """
 

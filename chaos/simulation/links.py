@@ -55,9 +55,9 @@ class Stream:
     one host to another, whichever of them opened the connection.
 
     Attributes:
-        cut: how it is cut, None if it is open. Only `REFUSE` keeps a connection from being made.
-        delay_s: returns how much later the next bytes arrive; None if they are not delayed.
-        resets: bytes that arrive are lost, and their connection is reset.
+        cut: how the stream is cut; None if it is open. Only `REFUSE` prevents new connections.
+        delay_s: returns the delay for the next bytes; None if bytes are not delayed.
+        resets: whether arriving bytes are dropped, and cause a reset of their TCP connection.
     """
 
     cut: Cut | None = None

@@ -155,7 +155,10 @@ class Network:
     # -- connections -------------------------------------------------------------------------------
 
     async def connect(self, source: Host, address: Address, factory: ProtocolFactory) -> End:
-        """Open a connection and return the caller's end; see `Wire.dial`. Runs in its process."""
+        """Open a connection and return the caller's end; see `Wire.dial`.
+
+        Call this in the simulated process of `source`.
+        """
         process = source.process
         assert process is not None
         there, back = self.link(source.name, address.host), self.link(address.host, source.name)

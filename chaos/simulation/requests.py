@@ -95,7 +95,7 @@ class _Tap:
     def __init__(self, log: RequestLog, node: str, beside: str) -> None:
         self._log, self._node, self._beside = log, node, beside
         self._dialled_s = log.now_s()
-        # Requests that await their replies. None is one that is not logged, such as a handshake.
+        # Requests that await their replies. None stands for an unlogged request, e.g. a handshake.
         self._waiting: deque[SeenRequest | None] = deque()
         self._has_received_reply = False
 
@@ -255,7 +255,10 @@ def _reply_at(data: bytes, at: int) -> tuple[bytes, int]:
 
 
 def _shown(data: bytes, is_error: bool = False) -> str:
-    """Shorten bytes for a report; "" if not printable. Values lose their middle, errors the end."""
+    """Shorten bytes for a report; "" if they are not printable.
+
+    A long value is cut in the middle, and a long error message at its end.
+    """
     text = " ".join(data.decode(errors="replace").split())
     if "\ufffd" in text or not text.isprintable():
         return ""

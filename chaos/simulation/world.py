@@ -1,9 +1,9 @@
 """A whole cluster on virtual time: real nodes on simulated machines, everything from one seed.
 
-A machine is what stays when its process dies: a name, a disk, a clock that may be wrong. The nodes
-are the production class; only their dependencies are replaced (loop, rng, wire, disk, wall clock).
-Each component has its own random generator, so that a change in one does not alter the draws of the
-others.
+A `Machine` holds what survives a crash of its node: a name, a disk, a clock that may be wrong.
+The nodes run the production code; only the event loop, randomness, network, disk and wall clock are
+replaced. Each component has its own random generator, so that a change in one component does not
+alter the random numbers of the others.
 
     world.start("n1"), stop, crash, freeze, thaw, set_clock, add_twin    machines
     world.wipe("n1"), lie, corrupt                                       their disks
@@ -120,10 +120,10 @@ class Machine:
     Attributes:
         name: the machine's host name.
         node_id: its node's id; equal to `name`, unless a test simulates a misconfiguration.
-        disk: what is durable.
+        disk: the simulated disk, with the data that is durable.
         lineage: identifies the data on the disk; never lost in a power cut, even with `lies`.
         backup: the backup from which its disk was restored, if any.
-        level_lock: the format of its data.
+        level_lock: records the format of the data on the disk.
         level_max: the highest feature level that its software supports.
         seeds: its seed hosts, by node id; None means the first machines of the cluster.
         node: the running node; None between a crash and the next start.
@@ -131,16 +131,17 @@ class Machine:
         process: the simulated process of that node.
         starts: how often a node was started here.
         skew_ms: how far its wall clock is ahead.
-        slept_s: how long it was suspended alone, which its monotonic clock has not counted.
-        thawed_s: when it was last unfrozen.
-        changed_s: when a fault of it last began or ended, or when one is going to end.
+        slept_s: how long this machine was suspended while the others ran. Its monotonic clock has
+            not counted that time.
+        thawed_s: when its process last resumed after a freeze.
+        changed_s: when a fault on this machine last began or ended, or is scheduled to end.
         is_sick: its disk or its network hangs or is very slow.
-        stall_s: returns how much longer the next commit takes.
+        stall_s: returns the extra delay for the next commit to its disk.
         lies: its disk confirms writes as durable that a power cut will lose.
-        lost_s: when it last lost something that it had said was durable.
-        gave_up: why its node wants to be stopped; None while it does not.
+        lost_s: when its disk last lost data that it had confirmed as durable.
+        gave_up: the reason why its node has asked to be stopped; None if it has not asked.
         settings: the settings in which its node differs from the others.
-        is_retired: it never runs again.
+        is_retired: the machine will never run a node again.
     """
 
     def __init__(self, name: NodeId, node_id: NodeId | None = None) -> None:
@@ -184,11 +185,12 @@ class World:
         machines: by name, in order.
         network: cuts and heals links.
         trace: the record of all events.
-        counts: the counters of the node processes that have died.
+        counts: the metric counters of the node processes that have died.
         cluster: the cluster-wide settings that a node gets when it starts.
         slept_s: how long all machines were suspended together. The loop's clock has not counted it.
-        short_of_space_since_s: when a disk first ran short of space, by `true_s`.
-        placements: every placement that a node has used, by its cluster's birth and its epoch.
+        short_of_space_since_s: when a disk first ran short of space, on the clock `true_s`.
+        placements: every partition placement that a node has used, by its cluster's founding time
+            and its epoch.
         on_start: hooks that are awaited in each node's process after it starts, before it joins.
     """
 

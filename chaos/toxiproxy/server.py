@@ -24,9 +24,9 @@ _STOP_S_MAX: Final = 5.0
 _LOOK_S: Final = 0.01
 _LOOK_CALL_S_MAX: Final = 1.0
 
-# A command prefix that ties a program's life to ours; start it in a new session. The shell execs
-# the program. A subshell kills the process group when stdin reaches EOF or gets a line, so the
-# program and its children exit even if this process is killed.
+# A command prefix that makes a program exit when this process does. Start the command in a new
+# session. The shell execs the program. A subshell kills the process group when stdin reaches EOF or
+# gets a line, so the program and its children exit even if this process is killed.
 TIED: Final = (
     "/bin/sh",
     "-c",

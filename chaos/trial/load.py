@@ -39,8 +39,8 @@ class Stream:
     Attributes:
         workload: defines what a step does.
         client: the client that sends the requests.
-        rate_hz: arrivals a second.
-        sequential: a step waits for the one before; see above.
+        rate_hz: arrivals per second.
+        sequential: each step waits until the previous step has finished.
         at_random: arrivals are a Poisson process, instead of evenly spaced.
         seed: seeds the stream's random choices; if empty, `Load` draws a seed.
     """

@@ -44,8 +44,8 @@ class Flow:
 
     Attributes:
         workload: creates the `Workload` from the mode and the options, once for each trial.
-        rate_hz: arrivals a second, of all clients together.
-        at_random: arrivals are a Poisson process, instead of evenly spaced.
+        rate_hz: workload steps started per second, by all clients together.
+        at_random: steps start as a Poisson process, instead of evenly spaced.
         seed: flows with the same seed get keys in the same partitions, and make the same random
             choices at the same times. If empty, the flow is independent of the others.
     """
@@ -92,32 +92,34 @@ class TrialPlan:
     `modes`, `clients`, `cut` and `expected_s` are derived from them unless they are given.
 
     Attributes:
-        name: of its directory, e.g. `refuse`.
-        title: what distinguishes it, in words.
+        name: the name of the trial's directory, e.g. `refuse`.
+        title: what distinguishes this trial from the others, in words.
         modes: the quorum settings that its clients use; by default those of the load.
-        clients: by default one for each node of a side.
-        sides: the sides of its cut, if it has one.
-        cut: how links are cut; "" if none is, or some are cut in other ways.
-        expected_s: how long it takes, about; for the progress bar.
-        store: what it runs against.
+        clients: the clients; by default one for each node, which sends to any node on the same
+            side.
+        sides: the groups of nodes that a network split separates, by name; empty without a split.
+        cut: how links are cut (a `CutKind`); "" if no link is cut, or the faults use several kinds.
+        expected_s: the approximate duration of the trial, for the progress bar.
+        store: the kind of store under test.
         nodes: the names of the nodes.
-        node: settings of every node that differ from the lab's own.
-        cluster: settings of the cluster that differ from the lab's own.
-        own: settings of single nodes, by name.
+        node: node settings that override the lab's defaults on every node.
+        cluster: cluster settings that override the lab's defaults.
+        own: further settings for single nodes, by node name.
         load: what clients do.
         faults: what is broken, and when.
         change: a membership change, requested when the first fault's duration starts. Its new nodes
-            are the last of `nodes`; they run from the start, and wait.
+            are the last of `nodes`; they run from the start, and wait to join.
         calm_s: how long the load lasts before the first fault.
-        after_s: how long it lasts after the last fault.
-        convergence_s_max: how long replicas may take to be equal once all is well again.
+        after_s: how long the load lasts after the last fault.
+        convergence_s_max: how long replicas may take to become equal after all faults have ended.
         direct: nodes and clients reach each other directly, without the proxies.
-        redis_only: the links of clients lead to the Redis ports. Otherwise they lead to the HTTP
-            ports, and Redis clients dial directly.
-        power_may_fail: what nodes sync is watched, so that their power can be cut; Linux only.
-        frugal: keep the lab's own requests few. The lab compares few keys in each sample, and in
-            the end reads each key through one node.
-        parameters: anything else that a script wants to know.
+        redis_only: the clients' proxies lead to the Redis ports. Otherwise they lead to the HTTP
+            ports, and Redis clients connect directly.
+        power_may_fail: track which disk writes the nodes have synced, so that a power cut can be
+            simulated; Linux only.
+        frugal: send few monitoring requests: compare the replicas of few keys in each sample, and
+            make each key's final read through only one node.
+        parameters: further values that the experiment or the store under test reads.
     """
 
     name: str

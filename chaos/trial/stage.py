@@ -48,10 +48,10 @@ class Traffic:
     """A workload, with its request rate and the clients that run it.
 
     Attributes:
-        rate_hz: arrivals a second, of all its clients together.
-        clients: by name; all of the trial if not given.
-        at_random: arrivals are a Poisson process, instead of evenly spaced.
-        seed: see `Flow`.
+        rate_hz: workload steps started per second, by all its clients together.
+        clients: the clients' names; by default all clients of the trial.
+        at_random: steps start as a Poisson process, instead of evenly spaced.
+        seed: traffic with the same seed makes the same random choices; see `Flow`.
     """
 
     workload: Workload

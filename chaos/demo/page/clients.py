@@ -54,7 +54,7 @@ class Clients:
         self._numbers = itertools.count(time.time_ns() // 1000)
 
     def forget_writes(self) -> None:
-        """Forget the writes so far, which used other quorums, so that they make no read stale."""
+        """Forget the writes made with earlier quorums, so that missing them is not a stale read."""
         self._writes.clear()
 
     def next_request(self, side: int) -> tuple[str, str]:

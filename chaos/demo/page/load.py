@@ -1,7 +1,8 @@
 """Runs a strict and a sloppy client on each side of a split, and predicts which requests fail.
 
 The prediction holds only once the nodes have noticed a fault. So after each change, the totals
-restart at that moment; the plots also include the earlier requests.
+of refused and stale requests are reset when the nodes have noticed it. The plots also include the
+earlier requests.
 """
 
 import asyncio

@@ -127,7 +127,8 @@ class _Page:
             self._last_verb, self._last = history[-1], Answer(*history[-1])
 
     def _answered(self, answer: Answer) -> web.Response:
-        # First, or the next poll would show an earlier `dynamo demo` command as the latest one.
+        # Note any new `dynamo demo` command first, or the next poll would show it in place of this
+        # newer answer.
         self._note_last_command()
         self._last = replace(answer, values=())
         return _json(answer)

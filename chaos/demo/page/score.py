@@ -23,7 +23,8 @@ class Writes:
     def begin(self, number: int, shown: Iterable[int]) -> list[int]:
         """Register a write, and return its value: its number and the numbers that it replaces.
 
-        `shown` has the numbers in the values whose context the write sends.
+        `shown` has the write numbers in the siblings that the client last saw, whose causal context
+        this write sends.
         """
         self._is_acknowledged[number] = False
         if len(self._is_acknowledged) > WRITES_KEPT:
@@ -47,9 +48,9 @@ class Result(NamedTuple):
     """The outcome of one request. `Score` adds up each field over many requests.
 
     Attributes:
-        refused: it got an error, or no answer in time.
-        predicted: the lab predicts that it is refused.
-        reads: it was a read, and was answered.
+        refused: the request got an error, or no answer in time.
+        predicted: the availability model predicted that the request would be refused.
+        reads: the request was a read, and was answered.
     """
 
     refused: bool

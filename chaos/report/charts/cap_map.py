@@ -164,9 +164,9 @@ def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -
 def _draw(
     axes: Axes, y: float, column: Column, dot: CapDot, calm: CapDot | None, tips: Tips
 ) -> None:
-    """Draw one cost: a filled mark on its confidence interval.
+    """Draw one measured percentage as a filled mark on a bar for its confidence interval.
 
-    A hollow mark shows the same cost in the trial without a fault (`calm`), unless that is 0.
+    A hollow mark shows that percentage in the trial without a fault (`calm`), unless that is 0.
     """
     mark, here, before = _mark(dot), column.of(dot), (calm and column.of(calm)) or 0.0
     if here is None:
