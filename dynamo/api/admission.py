@@ -43,12 +43,12 @@ _RATE_WINDOW_S: Final = 1.0
 
 
 class Admission:
-    """Counts the requests in flight and computes how many there may be.
+    """Counts the requests in flight, and adapts the limit on their number.
 
     Attributes:
         in_flight: requests that have begun and not ended.
         in_flight_max: the fixed limit.
-        limit: the limit now, at most `in_flight_max`.
+        limit: the current limit on requests in flight, at most `in_flight_max`.
         on_request: if set, called when the first request after an idle period is admitted.
     """
 

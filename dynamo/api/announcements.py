@@ -50,8 +50,8 @@ class AnnouncementOrder:
     def may_announce_in_group(self, first: int, count: int, at: int) -> bool:
         """Whether request `at` may push or publish in one update with the requests before it.
 
-        Those are the `count` requests from index `first` on. It may if it follows them directly,
-        since they then all succeed or fail together.
+        The group so far has `count` requests, from index `first` on. Request `at` may join only if
+        it directly follows them, since they then all succeed or fail together.
         """
         return at == first + count and self._ends[at] == at + 1 and self.may_announce(first)
 

@@ -11,8 +11,8 @@ from dynamo.node.node import Node
 class Buckets:
     """Requests about buckets. A bucket with an empty name stands for its type.
 
-    The methods that list or count keys take a set `unsure`. They add each partition to it for which
-    no primary has answered, since keys of that partition may be missing from the result.
+    The methods that list or count keys take a set `unsure`. To that set they add each partition for
+    which no primary has answered, since keys of that partition may be missing from the result.
 
     Attributes:
         types: lists, creates and activates bucket types.

@@ -6,7 +6,7 @@ a hash of its key, and replaces nothing in a write of another key. Such a write 
 because applications copy an object with all its headers.
 
 The hash covers only the names of bucket type, bucket and key. So a context stays valid through
-flushes and restores, and in other regions: dots are never used twice, so it covers no later write
+FLUSHDB and restores, and in other regions: dots are never used twice, so it covers no later write
 of its key.
 """
 

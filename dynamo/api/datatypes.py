@@ -144,7 +144,8 @@ class Datatypes:
             if feature := feature_of_level_3(operation):
                 view.require(Feature.SORTED_SETS, feature)
         read, write = _update_quorums(self._properties(key.bucket_type, key.bucket), asked)
-        # In an ordered Redis database, the coordinator decides whether to order the update.
+        # In an ordered (linearizable) Redis database, the coordinator itself decides whether the
+        # update must go through the key's first primary.
         needs_first_primary = False
         if asked is not NO_OPTIONS or key[:2] not in self._node.modes.ordered:
             overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
@@ -158,7 +159,10 @@ class Datatypes:
     def pipeline(
         self, first: AnyUpdateRequest, later: Iterable[AnyUpdateRequest]
     ) -> AnyUpdateRequest:
-        """Group `first` with the `later` updates of its key that fit (`UpdateGroups.pipeline`)."""
+        """Combine `first` and `later` updates of its key into one write, up to a group's limits.
+
+        Starts none of the updates. See `UpdateGroups.pipeline`.
+        """
         return self._node.coordinator.groups.pipeline(first, later)
 
     async def change(
@@ -199,8 +203,8 @@ class Datatypes:
             trace=trace,
             session=session,
         )
-        # Assume that a primary answers. If this node does the read itself, the read overwrites this
-        # with the number of primaries that did.
+        # Assume that a primary answers. If this node coordinates the read, it replaces the 1 with
+        # the number of primaries that answered.
         request.primaries = 1
         applied, by_stand_ins = await request, not request.primaries
         _raise_refusal(applied, by_stand_ins)

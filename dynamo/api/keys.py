@@ -68,14 +68,17 @@ class Keys:
         """The result or the error for each key, also if some fail.
 
         Args:
-            keys: may repeat.
+            keys: the key of each request; a key may occur several times.
             work: makes the request for an index of `keys`, given the seconds left. It is called
                 just before that request starts.
-            timeout_s: for all together. Work that has not begun in time fails definitely.
+            timeout_s: one timeout for all keys together. Work that has not begun in time fails
+                definitely.
             is_read: whether an index is a read. Consecutive reads of a key share one result.
-            order: required if work may raise `OutOfTurn`; such work is retried in its turn.
+            order: required if work may raise `OutOfTurn`, by pushing or publishing too early. Such
+                work is retried once the earlier requests have ended.
             at_once: how many keys may be in flight.
-            admitted: requests in flight that the front end has counted for this one.
+            admitted: how many requests the front end has already counted in admission control for
+                this call.
             join: groups consecutive updates of a key into one write.
 
         Raises:

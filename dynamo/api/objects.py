@@ -74,7 +74,10 @@ _STORED: Final = PutResult()
 
 
 class TouchResult(NamedTuple):
-    """The result of a touch; see `DeleteResult` and `PutResult`. Truthy if there was a value."""
+    """The result of changing an object's expiry. Truthy if the key had a value.
+
+    The fields are as in `DeleteResult` and `PutResult`.
+    """
 
     was_there: bool
     is_from_stand_ins: bool
@@ -233,7 +236,7 @@ class Objects:
     ) -> float:
         """Check the condition of the `put` or `delete` that follows. Returns the seconds left.
 
-        It is a step of its own, so that a front end need not take in a value that will be refused.
+        It is a step of its own, so that a front end need not receive a value that will be refused.
 
         Raises:
             ConditionFailed: the condition does not hold.

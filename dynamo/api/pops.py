@@ -37,10 +37,11 @@ class PopClient(NamedTuple):
     """The parts of a client's connection that a pop uses.
 
     Attributes:
-        waiter: the front end ends it when the client disconnects.
-        timeout_s: for each read and update.
-        check: raises if the client has lost its grant while it waited.
-        probe: ends the waiter if the client has disconnected unnoticed.
+        waiter: the state of the blocked pop's wait. The front end cancels the wait when the client
+            disconnects.
+        timeout_s: the timeout of each read and update.
+        check: raises if the client's permission was revoked while it waited.
+        probe: checks the socket, and cancels the wait if the client has disconnected.
     """
 
     waiter: Waiter

@@ -36,10 +36,11 @@ _BUCKET_TYPES: Final = {FrontEnd.HTTP: DEFAULT_BUCKET_TYPE, FrontEnd.REDIS: REDI
 
 
 class Readiness:
-    """Tells why a front end of this node should get no clients now.
+    """Decides whether this node's HTTP or Redis port should get clients now, and if not, why.
 
     Attributes:
-        on_withdrawal: called when a node has left `redis_nodes` because it is about to stop.
+        on_withdrawal: callbacks that run when a node is dropped from `redis_nodes` because it is
+            about to stop.
     """
 
     def __init__(self, node: Node, databases: Databases, unready: Callable[[], str]) -> None:
@@ -82,7 +83,7 @@ class Readiness:
         return {node: at for node, at in ready.items() if node not in self._view.lagging}
 
     def databases_to_leave(self) -> set[Bucket]:
-        """The databases whose clients should move, because this node lags or lacks a quorum."""
+        """The Redis databases whose clients should switch nodes: this one lags or has no quorum."""
         if self._view.me in self._view.lagging and self.redis_nodes():
             return set(DATABASES)
         return self.databases_without_quorum()

@@ -1,14 +1,15 @@
 """RENAME: read the old key, write its content and expiry to the new key, and delete the old key.
 
-In an ordered database it takes effect at one point in the write order of each of the two keys:
+In an ordered (linearizable) Redis database, it takes effect at one point in the write order of each
+of the two keys:
 
 1. It deletes only the version that it has copied, as an EXEC after WATCH would.
 2. Other updates of the old key wait meanwhile (`node/extensions/ordering/holds.py`). A plain SET
    does not wait. It is ordered after the RENAME, which then has nothing left to delete.
 3. If the old key has changed anyway, the RENAME starts again. It overwrites its first copy only if
    nobody has changed the new key. Otherwise a list element could be popped from both copies.
-4. It writes only in the bucket generation that it has read. So if the bucket is flushed meanwhile,
-   the RENAME is ordered before the flush.
+4. It writes only in the bucket generation that it has read (`core/generations.py`). So if a FLUSHDB
+   empties the bucket meanwhile, the RENAME is ordered before the FLUSHDB.
 """
 
 import asyncio
@@ -73,7 +74,7 @@ class Rename:
         while True:
             version, seen = await self._apply(old, Hold(None, holder), Look(EVERY_MEMBER))
             if self._copy_version is None and not generations.is_current(encoded):
-                # The bucket was flushed, and the read may be from before or after that: read again.
+                # A FLUSHDB has run, and the read may be from before or after it: read again.
                 encoded = generations.encode(old)
                 continue
             found, release = _found_in(seen), Hold(version.number, holder)

@@ -60,7 +60,7 @@ def view_of(
     """The client's view of a stored state, after expiry and the bucket's conflict resolution.
 
     A large collection is shown without members, unless `seen` supplies the members that were read.
-    A `key_hash` binds the view's context to its key (`contexts.py`).
+    With `key_hash`, the view's causal context is valid only for this key (`contexts.py`).
     """
     values, context = visible_values(state, conflicts), encoded_context_of(state, key_hash)
     exists = may_expire = is_typed = False

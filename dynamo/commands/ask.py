@@ -63,7 +63,7 @@ class KeyTarget:
 
     @asynccontextmanager
     async def opened(self, trace: Console | None = None) -> AsyncIterator[BucketClient]:
-        """Yield the bucket on a new client. A `QuorumError` gets notes on the key's primaries."""
+        """Open a client and yield the bucket. Adds the primaries' status to a `QuorumError`."""
         async with self.client() as client:
             try:
                 yield self.bucket_of(client, trace)

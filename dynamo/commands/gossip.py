@@ -86,7 +86,7 @@ async def _ask(urls: Sequence[str]) -> _Reports:
 
 
 async def _own_report(url: str) -> Gossip | DynamoError:
-    """One node's gossip report. Before release 0.5.0 it has only opinions, and no digest."""
+    """One node's gossip report. Nodes before release 0.5.0 report only which members are up."""
     async with Client([url], timeout_s=ANSWER_S_MAX, **credentials()) as client:
         try:
             with suppress(Refused):

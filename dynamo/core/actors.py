@@ -5,9 +5,9 @@ an earlier dot of the same actor: a clock has one counter per actor, which means
 so the later dot would declare the earlier value gone (`core/siblings.py`; Riak lost data this way
 in the kv679 family of bugs).
 
-So a process that may have lost a state takes a new random actor, and so does every new process.
-Actors are never written down: after a lost log tail, a wiped disk or a restored backup there is
-nothing to reuse, while a counter of starts on that disk would go back with it.
+So a process that may have lost a key's state takes a new random actor, and so does every new
+process. Actors are never written down: after a lost log tail, a wiped disk or a restored backup
+there is nothing to reuse, while a counter of starts on that disk would go back with it.
 
 An actor costs 20 bytes in the clock of each key that it writes, so there is a new one per loss, not
 per write.
@@ -26,11 +26,12 @@ belong to no member, with a wrong one.
 
 The checksum is short because it takes the place of random bits. Two actors of one node are equal
 with a chance of 2^-48, or 2^-32 if they end in a region's checksum: once in a million nodes that
-take 100 actors each. Actors for a single key are far more numerous, and always have 48 random bits.
+take 100 actors each. Actors that are created to write just one key are far more numerous, and
+always have 48 random bits.
 
-A touch adds a counter to its node's actor (`core/touches.py`), so the node of a touch's actor can
-be found until that sum carries into the checksum. The actors of imports and restores belong to no
-node.
+A touch (a change of expiry, `core/touches.py`) derives its actor id by adding a counter to its
+node's actor id. So its node can be found until that addition carries into the checksum bytes. The
+actors of imports and restores belong to no node.
 """
 
 from collections.abc import Callable
@@ -65,7 +66,7 @@ class Minter:
     """
 
     def __init__(self, draw: Callable[[], bytes], owner: str = "") -> None:
-        """Draw the first actor.
+        """Create the first random actor id.
 
         Args:
             draw: returns `ACTOR_BYTES` random bytes.
@@ -110,7 +111,7 @@ class Minter:
         self._minted_count = 0
 
     def draw(self) -> Actor:
-        """Draw a further actor of this node, for example to write a key that it has no copy of."""
+        """Create an extra actor id for this node, as for writing a key that it has no copy of."""
         drawn = self._draw_actor()
         assert len(drawn) == ACTOR_BYTES, drawn
         return actor_of_node(drawn, self._owner, self._region)

@@ -6,7 +6,7 @@ clock can be read without the values (Dynamo §4.4, §4.7):
     siblings   u32 length of the clock | clock | per live value: u32 length, value
     clock      per actor, sorted: actor (8 bytes) | counter (u64) | live values (u32)
     context    version (1 byte) | per actor, sorted: actor (8 bytes) | counter (u64) | CRC-32
-               version 1 names all actors, version 2 only those of live values (`Heads`)
+               version 1 names all actors, version 2 only the actors of live values (`Heads`)
                version 3 (feature level 5): a hash of the key (8 bytes), then version 1 or 2
     value      u32 length of the head | head (msgpack) | state of a data type | body
     head       content type, encoding, metadata, links, indexes, time, deleted; a value that expires
@@ -367,7 +367,7 @@ def _match_stamped_value(encoded: bytes) -> re.Match[bytes] | None:
 
 
 def is_plain(encoded: bytes) -> bool:
-    """Whether a state surely is one live value without expiry, index entries or chunks.
+    """Whether an encoded state is one live value without expiry, index entries or chunks.
 
     It decodes nothing, and so returns False for a few plain states too. Never raises.
     """

@@ -55,7 +55,7 @@ def state_after_write(
         state: what the replica holds.
         actor: mints the dot.
         minted_count: see `Siblings.write`.
-        value: encoded.
+        value: the encoded value to write.
         context: what the client has seen; empty if nothing.
         conflicts: the bucket's policy.
 

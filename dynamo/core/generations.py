@@ -10,20 +10,20 @@ repair, session tokens and links need no rule for flushes. Generation 0 takes no
 
 The argument
 ============
-The current generation of a bucket is a fact, and the highest wins. No step reads a clock.
+A bucket's current generation is gossiped (a *fact*), and the highest wins. No step reads a clock.
 
 1. A flush is answered when a *flush quorum* has its generation on disk: enough nodes to overlap
    every read quorum and write quorum, and to be a majority of each key's replicas. A shared bucket
    needs one in each of its regions (`node/extensions/generations/flusher.py`).
-2. A node that is asked about another generation than its own holds its reply back until it has
+2. A node that gets a request for another generation than its own delays its reply until it has
    exchanged facts with the sender (`node/extensions/generations/guard.py`).
 3. By 1 and 2, a request that begins after the flush's answer cannot meet its quorum before its
    coordinator knows of the flush, however long the coordinator was down.
 4. If a request's generation is flushed before the request ends, it is retried in the current one
-   (`node/requests/flushed.py`). So it shows no earlier key, and writes none that is flushed. An
-   ordered update is not retried once it has its stamp, since others may have seen it. It gets no
-   stamp if its coordinator knows of the flush when its read ends, so by 3 a stamped update comes
-   before the flush.
+   (`node/requests/flushed.py`). So it neither returns nor writes a key of a flushed generation. A
+   linearizable update is not retried once it has its stamp (`core/stamps.py`), since others may
+   have seen it. It gets no stamp if its coordinator knows of the flush when its read ends, so by 3
+   a stamped update comes before the flush.
 5. A flush first learns the generation from a flush quorum, and takes the next one. That quorum
    intersects the quorums of all earlier flushes and writes, so the new generation has no earlier
    write. Concurrent flushes may take the same generation, and are then one flush.

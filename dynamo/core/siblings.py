@@ -145,7 +145,7 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
 
         Args:
             actor: mints the dot.
-            value: opaque.
+            value: the bytes to store, which are not interpreted here.
             context: what the client has seen; empty if nothing.
             minted_count: number of dots that `actor` has minted so far, on all keys. All its
                 counters are at most this, unless a client made up a context. Counting dots instead

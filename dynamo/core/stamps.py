@@ -1,4 +1,4 @@
-"""Stamps, which put the writes of a key in an ordered Redis database into one order.
+"""Stamps, which totally order the writes of a key in an ordered (linearizable) Redis database.
 
 A stamp is a byte string that sorts by its parts, from left to right. Among a key's siblings, only
 the value with the highest stamp is visible.
@@ -15,12 +15,14 @@ These are the carstamps of Gryff (Burke et al., NSDI 2020), with the ballots of 
 time.
 
 A *ballot* is the lowest stamp that a write may get. The read before the write sends it to the
-replicas. The ballot of an ordered update has a root just above the *floor*, and so above all stamps
-that were collected.
+replicas. The ballot of an ordered update has a root just above the *floor*, the replicas' lower
+bound for new stamps (`storage/promises.py`). So it is above the stamps of all garbage-collected
+keys.
 
-A value without a stamp comes from a merging database or an earlier feature level. It is never
-outranked, and neither is the highest stamp of another cluster. If an unstamped value replaces
-stamped ones, it *inherits* their stamps, so that the values which they outranked stay hidden.
+A value without a stamp comes from a merging (eventually consistent) database or an earlier feature
+level. No higher stamp hides it, nor the value with the highest stamp of another cluster. If an
+unstamped value replaces stamped ones, it *inherits* their stamps, so that values with lower stamps
+stay hidden.
 """
 
 import zlib

@@ -57,7 +57,7 @@ def state_after_touch(
         state: what the coordinator holds.
         actor: mints the coordinator's dots.
         minted_count: see `Siblings.write`.
-        touch: encoded, from `touch_until`.
+        touch: the new expiry, as `touch_until` encodes it.
         read: what the read before the touch has seen.
         conflicts: the bucket's policy.
         now_ms: the cluster time.

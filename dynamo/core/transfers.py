@@ -29,9 +29,9 @@ PAGE_BYTES_MAX: Final = 2**17
 
 _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the members are decoded
 
-# Guards the operation that adds members. This touch changes nothing, but is refused if the key
-# exists and is no string. A string passes it, but then refuses the members. So the members are
-# stored only in a missing key, and this works at every feature level.
+# Runs before the operation that adds members, so that they are stored only if the key is missing.
+# This `Touch` changes nothing, but fails if the key exists and is not a string. If the key is a
+# string, adding the members fails instead. This works at every feature level.
 _REFUSE_IF_COLLECTION: Final = Touch(None, ("lasting", "expiring"), returns_old=True)
 
 _REMOVED_FROM = {"field": Kind.HASH, "remove": Kind.SET, "member": Kind.ZSET}

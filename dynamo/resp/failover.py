@@ -68,9 +68,9 @@ class SentinelFailover:
                 connection.close_gracefully()
 
     def _disconnect_clients(self) -> None:
-        """Disconnect the clients of each database that two checks in a row have said to leave.
+        """Disconnect the clients of each database that this node cannot serve well.
 
-        See `Readiness.databases_to_leave`.
+        A database must be in `Readiness.databases_to_leave` at two checks in a row.
         """
         lacking = self._readiness.databases_to_leave()
         given_up, self._lacking_quorum = lacking & self._lacking_quorum, lacking

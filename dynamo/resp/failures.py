@@ -7,7 +7,8 @@ NOAUTH, NOPERM        it had none; a login or a grant is missing
 UNSUPPORTED           it had none; Redis may run it, but this store does not, or not at this size
 any other ERR         it had none, and Redis refuses it too
 
-phpredis turns an ERR into `false`, which applications take for an answer. It raises other codes.
+The codes matter for phpredis: it returns `false` for an ERR, which applications take for an answer,
+but raises an exception for other codes.
 """
 
 from dynamo.core.commands.replies import Failure, unsupported

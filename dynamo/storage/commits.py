@@ -42,7 +42,7 @@ def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> in
 def may_use_reserve(
     batch: Batch, get: Callable[[Table, bytes], bytes | None], spare_bytes: int
 ) -> bool:
-    """Whether a batch may use the disk reserve: it adds nothing, or is a removal that fits."""
+    """Whether a batch may use the disk reserve: it adds nothing, or is a small enough removal."""
     return added_bytes(batch, get) <= (spare_bytes if isinstance(batch, RemovalBatch) else 0)
 
 

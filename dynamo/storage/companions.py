@@ -20,7 +20,8 @@ class ObjectChange(msgspec.Struct, gc=False):
         before: the encoded state until now; b"" if there is none, or `UNREAD`.
         after: the encoded state from now on; b"" if there is none.
         before_digest: the digest of the old state, or 0. Required if `before` is `UNREAD`.
-        is_collected: the old state is dead and durable, and all its replicas remove it.
+        is_collected: this is garbage collection: the old state is dead and durable, and all its
+            replicas remove it.
         is_plain: the new state and any old one are plain (`codec.is_plain`), so only the hash trees
             and the table of large objects need to look into them.
     """

@@ -107,9 +107,9 @@ class Engine(Protocol):
           (to the degree the adapter was told: "fsync" or "os").
         * After a failed flush to disk no later batch succeeds: what the disk lost is unknown.
         * A batch that did not fit (disk, quota or map full) fails alone; later ones may succeed.
-        * Data leaves a reserve free, for batches that add none: those that change only `META`, or
-          make values smaller. So a full node still votes, learns placements, and drops keys.
-          A `RemovalBatch` may add bytes, but leaves at least half of the reserve.
+        * Ordinary writes leave a disk reserve free. It is for batches that add no data: those that
+          change only `META`, or make values smaller. So a full node still votes, learns placements,
+          and drops keys. A `RemovalBatch` may add bytes, but leaves at least half of the reserve.
 
     Attributes:
         is_cold: reads often have to wait for the disk, so they should be prefetched.

@@ -1,13 +1,13 @@
-"""Says when the free space of a store is short, and holds writes back while space is being freed.
+"""Tracks the free disk space of a store, and delays writes while space is being freed.
 
-    short    less is free than is wanted: `node/extensions/space/reclaimer.py` frees what it may
-    low      less than half of that: writes wait for it, so that they cannot outrun it
-    full     a further key will hardly fit
+    short    free space is below the target (`wanted_of`): `node/extensions/space/reclaimer.py` runs
+    low      it is below half the target: writes wait, so that they cannot outrun the reclaimer
+    full     there is probably no space for another key
 
-A large value needs adjacent pages. Free space in which one did not fit is *scattered*, and does not
-count for a while.
+A large value needs adjacent pages. If a write fails although space is free, that space is taken to
+be fragmented (*scattered*), and does not count as free for a while.
 
-No write is refused here. It waits for a bounded time, and not at all if nothing can be freed.
+No write is refused here. A write waits for a bounded time, and not at all if nothing can be freed.
 """
 
 import asyncio
@@ -132,7 +132,7 @@ class FreeSpace:
     def free_content_bytes(self) -> tuple[int, int]:
         """The bytes of values that can still be added: (by a write, by a removal).
 
-        Both are half of the space, since pages may be half empty.
+        Each figure is half of the available space, since disk pages may be half empty.
         """
         free_bytes = max(self._free_bytes_for_state() - self._engine.queued_bytes, 0)
         return free_bytes // 2, self._engine.spare_bytes // 2
@@ -179,7 +179,7 @@ class FreeSpace:
 
     @property
     def has_given_up(self) -> bool:
-        """Whether `give_up` was called, and free space has been short ever since."""
+        """Whether freeing space was given up (`give_up`), and space has been short ever since."""
         return self._waits_below_bytes != math.inf
 
     def give_up(self) -> None:

@@ -90,8 +90,8 @@ class ObjectStore(ObjectReader):
         space: tracks the free disk space, and delays writes while it is low.
         unverified: the keys whose lost records were replaced, perhaps by older states.
         on_written: called with the keys of each batch of writes that is coordinated here.
-        is_flushed: whether a key is of a flushed bucket generation, so that a merge need not store
-            it.
+        is_flushed: whether a FLUSHDB has made an encoded key obsolete (`core/generations.py`), so
+            that a merge need not store it.
         shortened: the prefixes of the keys whose records may be stored in a compact form
             (`short_forms.py`).
     """
@@ -109,7 +109,7 @@ class ObjectStore(ObjectReader):
         Args:
             engine: the storage engine.
             partition_of: the partition of an encoded key.
-            rng: draws actors. Two processes must never get the same numbers from theirs.
+            rng: generates actor ids. It must never give two processes the same numbers.
             companions: the tables that are updated together with the objects.
             owner: "cluster/node", which is hashed into the actors so that reports can find their
                 node.
@@ -286,8 +286,8 @@ class ObjectStore(ObjectReader):
 
         Returns:
             The encoded states to send to the other replicas. `on_done` is called once all are
-            durable here. If they are large, only the first writes are made and returned. A very
-            large state gets a batch of its own.
+            durable here. If the states are large, only the first writes are made and returned. A
+            very large state gets a batch of its own.
 
         Raises:
             Overloaded: too much waits for the disk; nothing was stored.

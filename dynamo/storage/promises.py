@@ -1,11 +1,12 @@
-"""What a replica has promised to the coordinators of ordered updates (`node/extensions/ordering/`).
+"""A replica's Paxos promises for linearizable updates (`node/extensions/ordering/`).
 
 The promises are a term (a Paxos ballot number) for each partition, and one *floor*: a lower bound
-for new stamps. Both only rise. They are rows of `META`, so they can be stored on a full disk.
+for the stamps that order new writes (`core/stamps.py`). Both only rise. They are rows of `META`, so
+they can be stored on a full disk.
 
-As a `Companion`, this raises the floor whenever a key loses a stamp that no higher stamp replaces:
-when a dead key is collected, or a restore or a plain object overwrites it. So the key's next stamp
-outranks any that other replicas still hold.
+The floor rises in the same commit (`Companion`) whenever a key loses a stamp that no higher stamp
+replaces: when a dead key is garbage-collected, or a restore or a plain object overwrites it. So the
+key's next stamp is higher than any that other replicas still hold.
 """
 
 from collections.abc import Mapping, Sequence

@@ -16,7 +16,8 @@ The checksum is half of MurmurHash3-128 over the body, seeded by the storage key
 at the wrong storage key fails it as well. It takes half the time of zlib's CRC-32 (0.28 us against
 0.5 us for 1 KiB) and misses a random error once in 2^64 instead of once in 2^32. CRC-32 is certain
 to find short bursts of errors, but errors below a file system damage whole sectors or pages.
-A short form has the second half as its checksum, so it needs no flag, and no reader can miss it.
+A record in a short form uses the other half of the hash as its checksum. So it needs no flag, and
+no reader can mistake it for a full record.
 """
 
 import hashlib
@@ -79,7 +80,7 @@ def next_storage_key(storage_key: bytes) -> bytes:
 def seal(storage_key: bytes, key: bytes, payload: bytes, shorten: bool = False) -> bytes:
     """Build the record of `key`: its payload with a checksum that is bound to `storage_key`.
 
-    With `shorten` (feature level 5), the payload is stored in a short form if one fits it.
+    With `shorten` (feature level 5), the payload is stored in a short form if one matches it.
     """
     if len(storage_key) == KEY_BYTES_MAX:
         payload = len(key).to_bytes(_LENGTH_BYTES, "big") + key + payload

@@ -5,7 +5,7 @@ has each field once, and none of the constant bytes. It exists only on disk: `re
 the exact state, so replicas, digests, hints and dumps know nothing of it.
 
 A form is a template of the state's bytes (`core/codec.py`, `core/datatypes/versions.py`). A state
-that fits no template is stored as it is, so a change of those encodings can only cost space.
+that matches no template is stored as it is, so a change of those encodings can only cost space.
 Stored records depend on the forms: add new ones, and never change one.
 """
 

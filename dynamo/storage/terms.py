@@ -46,7 +46,7 @@ class TermIndex:
     """The index entries of one node, a `Companion` of its objects. Keys and states are encoded.
 
     Attributes:
-        is_kept: whether changes store their entries. Releases below feature level 3 would not
+        is_kept: whether writes update the index entries. Releases below feature level 3 would not
             maintain them.
         is_complete: whether older objects have their entries too
             (`node/extensions/coverage/index_builder.py`).

@@ -26,7 +26,7 @@ class UnverifiedKeys:
     Attributes:
         keys: each encoded key, with a number that rises whenever a lost record of it is replaced.
         added: an event that is set at each such replacement.
-        may_store: whether the cluster's feature level allows entries on disk.
+        may_store: whether the cluster's feature level allows storing this list on disk.
     """
 
     def __init__(self, engine: Engine, is_lost: Callable[[bytes], bool]) -> None:

@@ -38,7 +38,7 @@ _QUOTED_COMMAND = re.compile(
     r"`(dynamo (?:bucket|cluster|dump|gossip|hints|region|restore|status|user)\b"
     r"(?:(?!--config|--node)[^`])*)`(?! there| in )"
 )
-"""Matches a `dynamo` command in backticks within advice, if the command asks a cluster.
+"""Matches a `dynamo` command in backticks in a message, if that command contacts a cluster.
 
 It does not match one that names its node or settings file, or is followed by "there" or "in": those
 are for another region or another user.
@@ -180,7 +180,7 @@ def repeated_options() -> list[str]:
 
 
 def command_line(*arguments: str) -> str:
-    """A command that asks the same nodes as the current one, to be pasted into a shell."""
+    """A `dynamo` command line for the user to paste, with the current connection options."""
     return shlex.join(["dynamo", *arguments, *repeated_options()])
 
 

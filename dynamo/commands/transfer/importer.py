@@ -1,9 +1,9 @@
-"""Stores the entries of a file: each page of keys is read, and then written with those contexts.
+"""Stores the entries of a file: reads each page of keys, and writes with the contexts it read.
 
 So an import replaces only what it has seen, and a write at the same time becomes a sibling. Pages
 overlap in time unless they share a key, which makes the lines of one key take effect in order.
 
-Keys of Redis clients have no contexts. Each is one update, which replaces the key or creates it.
+Redis keys have no causal contexts. Each is stored by one update, which replaces or creates the key.
 A large collection is stored by `large_keys.py`.
 """
 

@@ -25,7 +25,8 @@ class LoadBudget:
     """The limits on work steps and loaded bytes for one attempt of an update.
 
     Attributes:
-        steps_max: the value of `Forest.steps` above which no more chunks are loaded.
+        steps_max: the value of the work counter `Forest.steps` above which no more chunks are
+            loaded.
     """
 
     def __init__(self, steps: int, member_bytes_max: int) -> None:

@@ -83,7 +83,7 @@ def _can_reuse_leaf(forest: Forest, ref: Ref, leaf: LeafChunk, edits: list[_Edit
 
 
 def _common(one: str, other: str) -> str:
-    """The longest common prefix of two paths, by bisection: they can have millions of digits."""
+    """The longest common prefix of two trie paths, by bisection, since they can be huge."""
     low, high = 0, min(len(one), len(other))
     while low < high:
         middle = (low + high + 1) // 2

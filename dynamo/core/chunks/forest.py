@@ -96,26 +96,27 @@ class RewriteProgress:
 
 
 class Forest:
-    """Reads and makes the chunks of one key.
+    """Loads and creates the chunks (trie nodes) of one key's large collection.
 
     Attributes:
         source: loads the stored chunks.
-        leaf_bytes: see `LEAF_BYTES`. Tries of different leaf sizes work together.
+        leaf_bytes: the leaf size (`LEAF_BYTES`). Tries with different leaf sizes are compatible.
         refusal: why the key may not become a large collection; "" if it may.
-        made: the new chunks, also those that a later change has replaced. A caller may remove
-            those that `source` finds.
-        steps: the work since the last pause.
+        made: the newly created chunks, including any that a later change has replaced. A caller may
+            remove the chunks that `source` can load.
+        steps: the units of work done since the last yield to the event loop.
         budget: limits `load` while an update applies its operations.
-        progress: the state of long work, kept for the request's next attempt.
+        progress: the saved state of long computations, from which the request's retry resumes.
         searched: for each text searched for, whether each visited subtree contains it; for a leaf
             whose only element is that text, the element's name instead.
-        has_paused: whether any work has raised `Unfinished`.
+        has_paused: whether a computation has paused, by raising `Unfinished`.
         has_resumed: whether this attempt has reused earlier progress.
-        is_editing: paused work needs chunks in `made` that no root reaches yet.
+        is_editing: a trie edit is under way, and needs chunks in `made` that are not yet reachable
+            from a root.
         pauses_commands: whether an update's own operations may pause. Their progress is useful only
             to a retry with the same dot.
-        minted: the actor and count of the update's dot, and the loop time until which it may be
-            used.
+        minted: the actor and count of the update's dot, and the event loop time until which a retry
+            may reuse that dot.
     """
 
     budget: LoadBudget | None = None
@@ -150,7 +151,8 @@ class Forest:
         if self.budget is not None and self.steps > self.budget.steps_max:
             raise BadRequest(TOO_MUCH_WORK)
         chunk = made[1] if made else self.source.load(ref.id)
-        # A very long path is charged after loading, since `ref` does not state its length.
+        # An inner chunk's key prefix (`path`) can be very long. It counts against the budget only
+        # after loading, since `ref` does not state its length.
         if type(chunk) is InnerChunk and len(chunk.path) > LEAF_BYTES:
             self._charge(ref.id, len(chunk.path) // 2)
         return chunk
@@ -215,7 +217,7 @@ class Forest:
     def run(
         self, work: Iterator[None], progress: RewriteProgress, *, may_pause: bool = True
     ) -> None:
-        """Run `work` to its end, or raise `Unfinished` once it exceeds its slice of steps.
+        """Run `work` to its end, or raise `Unfinished` once it exceeds the steps of one time slice.
 
         `work` yields wherever it can pause, and holds only a few chunks at a time. So its bytes are
         not charged to the `budget`, and its steps are checked against the budget only before it

@@ -16,7 +16,7 @@ CHECK_INTERVAL_S: Final = 0.5
 DELAY_S_MAX: Final = 0.5
 """The delay up to which a node never counts as lagging.
 
-A command takes up to five delays, and its timeout is 4 s.
+A command can take five times the node's delay, and must end within its timeout of 4 s.
 """
 
 DELAY_RATIO_MAX: Final = 4

@@ -41,7 +41,7 @@ class Caller(Protocol):
         """The cluster's time."""
 
     def now_us(self) -> int:
-        """An instant in that millisecond, for TIME."""
+        """The cluster's time in microseconds, for TIME. It lies within the millisecond `now_ms`."""
 
     def seed(self) -> int:
         """A new seed of at most 63 bits, for commands that pick random members."""

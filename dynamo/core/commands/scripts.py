@@ -1,19 +1,22 @@
-"""A script on one key: its commands are applied to one draft, which is stored as one write.
+"""A Lua script on one key: its commands change a working copy, which is stored as one write.
 
-In an ordered database a script is an ordered update, and needs no further rules. In a merging
-database, its guarantee is inferred from the operations that it performs:
+In an ordered (linearizable) Redis database, a script is one linearizable update, and needs no
+further rules. In a merging (eventually consistent) database, its guarantee is inferred from the
+operations that it performs:
 
 1. The first operation cannot depend on the key's content, so it acts as a plain command.
 2. Increments and expiries commute. A script that does nothing else merges like a counter update. If
    it began with an increment, it may also read the TTL or the string, which tells it nothing new.
-3. Any other change may depend on what it has read, so the script has *decided*. That update has one
-   winner, as SET NX has, and its texts are claims. So a loser's texts never replace the winner's.
+3. Any other change may depend on what it has read, so the script has *decided*. Among concurrent
+   updates of that kind only one wins, as with SET NX: the strings that they assign are stored as
+   *claims* (conditional writes). So a loser's strings never replace the winner's.
 4. If rival claims are all pending, any of them may still win, whichever is visible. A script that
    replaced them would remove the winner. So it is refused until one claim is confirmed or all have
    lost. Claims of other regions are not rivals.
 
 A loser's other changes take effect. They remove or extend only the entries that it has read,
-because a delete spares unseen dots, and an expiry belongs to the incarnation in which it was named.
+because a delete spares unseen dots, and an expiry applies only to the incarnation (lifetime) of the
+key in which it was set.
 """
 
 import hashlib
@@ -101,9 +104,9 @@ def run_script(
     audience: Callable[[], Audience] | None = None,
     offset_us: int = 0,
 ) -> Result:
-    """Run a script on a draft. If it ends with an error, it changes and publishes nothing.
+    """Run a script on a key's working copy. If it fails, it changes and publishes nothing.
 
-    Its TIME is `offset_us` after the start of the draft's millisecond.
+    In the script, TIME returns the update's time in whole milliseconds plus `offset_us`.
     """
     channels = ScriptChannels(script, audience, work) if audience else None
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))

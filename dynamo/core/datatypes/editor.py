@@ -53,9 +53,10 @@ class Editor:
 
     Attributes:
         content: None while the key is missing.
-        expired: the other incarnations of the key. Only what a client removes is removed from them.
+        expired: the key's expired incarnations (lifetimes), which are still stored. Only a
+            client's explicit removals change them.
         dot: the update's dot, which every new entry gets.
-        moment: the update's time and rules.
+        moment: the update's time, and its other inputs besides the key's state.
         is_changed: whether there is anything to store.
         has_deleted: whether the update has deleted the key.
         has_claims: whether the update has made a conditional write (`Claim`).

@@ -12,21 +12,24 @@ class Moment(NamedTuple):
     """The inputs of an update other than the key's state. All times are cluster time.
 
     Attributes:
-        now_ms: TTLs count from here. It stands still during the update.
+        now_ms: the current time, from which TTLs count. It is constant during the update.
         read_at_ms: when the read before the update began. A key that has expired since then counts
             as alive, because that read may have missed a TTL extension.
-        settled_ms: incarnations that expired by then can no longer have their TTL extended
+        settled_ms: an expiry up to this time is final: no update can extend that TTL any more
             (`updates.py`).
-        encoding: the encoding of the version to write, numbered by the feature level that
-            introduced it. It is the cluster's feature level, but at most 3 where each update reads
-            all acknowledged updates, since the records of level 4 are not needed there.
+        encoding: the format of the value to write, numbered by the feature level that introduced it
+            (`versions.py`). It is the cluster's feature level, capped at 3 if each update reads all
+            acknowledged updates, since the extra merge metadata of level 4 is then not needed.
         deletes_win: a delete also cancels concurrent updates of its key (`merging/deletes.py`).
-        is_remote: whether an actor is in another region, whose claims do not compete with ours.
-        is_space_short: a delete must free space, so it records no reset (`merging/resets.py`).
+        is_remote: whether an actor is in another region. Conditional writes (such as SET NX)
+            compete only within one region.
+        is_space_short: disk space is short, so a delete stores no record of the counter increments
+            that it removes (`merging/resets.py`).
         is_ordered: the update is linearizable for its key, so no concurrent one is merged with it.
-        forest: the chunks of the key; None where it can have none.
-        stamping: the position of an ordered update in its key's order.
-        generation: the bucket generation of the key (`core/generations.py`).
+        forest: the chunks of the key's large collection; None if the key cannot have chunks.
+        stamping: the position of a linearizable update among its key's writes (`core/stamps.py`).
+        generation: the generation of the key's bucket, which each FLUSHDB changes
+            (`core/generations.py`).
         compresses: the feature level and the bucket's properties allow a compressed value.
     """
 

@@ -84,7 +84,7 @@ class AddFloat(_Operation, frozen=True):
 class CheckVersion(_Operation, frozen=True):
     """Checks the key's version, for WATCH. If it is not `expected`, the whole update is refused.
 
-    Result: the version, a number that changes whenever the key is written, expires or is flushed.
+    Result: the version, a number that changes with each write, expiry or FLUSHDB of the key.
     """
 
     expected: int | None = None
@@ -94,7 +94,7 @@ class Hold(CheckVersion, frozen=True):
     """A `CheckVersion` with which a RENAME locks or unlocks its old key. Needs feature level 5.
 
     It is the first operation of its update, and `holder` identifies the RENAME. Without `expected`,
-    it makes other ordered updates of the key wait. With `expected`, it lets them continue.
+    it locks the key: other linearizable updates of it wait. With `expected`, it unlocks the key.
     """
 
     holder: int = 0
@@ -380,7 +380,7 @@ class Update(Struct, frozen=True, array_like=True):
 
 
 class GroupUpdate(Update, frozen=True):
-    """One update with the operations of several ordered commands. Needs feature level 5.
+    """One update with the operations of several linearizable commands. Needs feature level 5.
 
     The whole update is refused wherever a command might get a different result if it ran alone.
     """

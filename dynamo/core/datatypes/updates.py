@@ -3,8 +3,9 @@
 That value replaces exactly the siblings that were joined. A client's context only selects the
 entries to remove: given to `Siblings.write`, it would drop siblings whose entries nobody joined.
 
-The value keeps an expired incarnation until it is *settled*: no update that extends its TTL can be
-acknowledged any more. To drop it sooner would let one node's view of the time delete it for all.
+An *incarnation* is one lifetime of a key, up to its expiry. The value keeps an expired incarnation
+until it is *settled*: no update that extends its TTL can be acknowledged any more. To drop it
+sooner would let one node's view of the time delete it for all.
 
 1. An update that extends an incarnation is acknowledged only until `LATE_MS` after its old expiry.
 2. An incarnation is settled by a read that began `SETTLED_MS` after that instant, by a majority of
@@ -81,7 +82,7 @@ RANKED_MAX = 2**19
 GROUP_ANSWER_BYTES_MAX: Final = 2**20
 """The size limit for all results of a `GroupUpdate`.
 
-Its pops are all admitted before memory is reserved for the reply of any of them.
+It is small because all pops of a group are admitted before memory is reserved for any reply.
 """
 
 LATE_MS: Final = 500
@@ -166,15 +167,16 @@ def state_after_update(
         context = None if is_covered else context
     old_count = len(old.root.children) if old else 0
     draft = Draft(old, found.expired, dot, moment, context, found.ending)
-    # Store the join of siblings even if no operation changes it, in two cases: it took long, so
-    # that no request should repeat it; or an empty update asks for it, to free chunks.
+    # Store the merged siblings even if no operation changes them, in two cases: the merge took
+    # long, so later requests should not repeat it; or the update is empty, and was sent to free the
+    # siblings' chunks.
     draft.is_changed = (
         len(values) > 1
         and moment.forest is not None
         and (moment.forest.has_paused or (not update.operations and bool(roots_in(state))))
     )
     draft.version = partial(found.version, replaced)
-    # The budget starts after the join of the siblings, since a client cannot make that smaller.
+    # Merging the siblings does not count against the budget: a client cannot reduce that work.
     if forest := moment.forest:
         forest.budget = LoadBudget(forest.steps, bytes_max)
     try:

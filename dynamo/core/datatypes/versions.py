@@ -8,10 +8,10 @@
             the resets
 
 Both are MessagePack. The value expires with the last of its incarnations. A tombstone has no body,
-and below level 4 it has the state of level 2. In an ordered database at level 4, the state follows
-a stamp (`core/stamps.py`).
+and below feature level 4 its `datatype_state` is as at level 2. In an ordered (linearizable)
+database at level 4, a stamp (`core/stamps.py`) precedes the state.
 
-The body of a large collection is a head (`core/chunks/heads.py`).
+The body of a large collection is only its root record (*head*, `core/chunks/heads.py`).
 
 A value without `datatype_state` is a plain object, whatever its bucket and its content type.
 """

@@ -69,8 +69,8 @@ class _KeepIfClashing(Struct, frozen=True):
         if dumped is None or live is None:
             return None
         old, new = self._changes(dumped), self._changes(live)
-        # Live increments can be added to a dumped number. Any other live change must keep its
-        # value, so it clashes with dumped increments and with a different dumped value.
+        # Live increments can be added to a dumped number. After any other live change, the member
+        # must keep its live value, which conflicts with dumped increments or another dumped value.
         only_adds = all(isinstance(entry, Run | FloatRun) for entry in new.entries)
         if only_adds:
             clashes = old.number is None

@@ -50,7 +50,7 @@ def check_entries(encoded: bytes, before: int) -> int:
 
 
 def check_items(state: Siblings) -> None:
-    """Check the size of a state and its MessagePack items, before its values are decoded."""
+    """Check a state's size and its count of MessagePack items, before its values are decoded."""
     if (size_bytes := siblings_bytes(state)) <= KEY_ITEMS_MAX:
         return
     if size_bytes > ENCODED_BYTES_MAX:

@@ -8,7 +8,7 @@
     is anything else                                      conflict; with `replace`, restored
 
 A vector clock alone does not prove that the live key is a later state of the dumped key. An actor
-has one counter for all keys, so a key that is created again after a flush or a delete covers the
+has one counter for all keys, so a key that is created again after a FLUSHDB or a delete covers the
 old dots too. So for data types the creation times are also compared (`comparing.py`). A PUT or SET
 needs no such check, as it replaces the whole value.
 
@@ -22,7 +22,7 @@ Dumped values cannot keep their dots in two cases:
 
 In both cases the values are *reissued*: they get new dots, under an actor that never writes. That
 actor is a hash of the states, so two concurrent restores make the same dots. The values lose their
-stamps, which later writes may have outranked.
+ordering stamps (`core/stamps.py`), since later writes with higher stamps would hide them.
 """
 
 import hashlib
@@ -72,8 +72,8 @@ def restored(
     """Restore one key. Returns the outcome, and the state to store or None for no change.
 
     Args:
-        dumped: its state in the dump.
-        held: the merge of its replicas.
+        dumped: the key's state in the dump.
+        held: the key's live state, merged from its replicas.
         conflicts: the policy of its bucket.
         now_ms: the cluster time.
         forest: the chunks of both states. Without them, members that cannot be compared are a
@@ -93,8 +93,8 @@ def restored(
     elif _covers(held.seen() if is_own else live.seen, old.seen):
         if _is_later_state(old, live) or _is_contained(old, live):
             return "kept", held
-        # The key was deleted or flushed, and then created again. That is no conflict if it surely
-        # had the dumped values before.
+        # The key was deleted (perhaps by FLUSHDB) and then created again. If it surely had the
+        # dumped values before, they count as deleted, and not as a conflict.
         had_them = not is_own or _covers(held.seen(), _replace_with_dumped(dumped, EMPTY).seen())
         outcome = "deleted" if had_them and not undelete else "conflict"
     elif _can_merge(old, live, conflicts, is_own=is_own):
@@ -118,8 +118,8 @@ def state_after_restore(
 ) -> UpdateOutcome:
     """Restore one key as an update: apply `restored`, and then `state_after_update`.
 
-    An ordered update writes the result as one stamped value. So it is never joined with a
-    concurrent write, even if it fails and stays on one replica.
+    A linearizable update writes the result as one value with an ordering stamp. So that value is
+    never merged with a concurrent write, even if the update fails and reaches only one replica.
     """
     outcome, state = restored(
         decode_siblings(given.state),

@@ -25,8 +25,9 @@ class ChunkProgress(NamedTuple):
     See `node/extensions/chunks/ahead_of_moves.py`.
 
     Attributes:
-        held: the partitions in which it has chunks.
-        sent: those of `held` that are queued to move, and whose new replicas have the chunks too.
+        held: the partitions in which the node stores chunks.
+        sent: the partitions in `held` that wait to move, and whose new replicas already have the
+            chunks.
     """
 
     held: Annotated[frozenset[int], COUNTED] = frozenset()
@@ -43,20 +44,22 @@ class MoveProgress:
     Attributes:
         epoch: the epoch of the placement that it uses; 0 if it has none.
         seat: the placement entry that it would get as a new member.
-        awaits_level: its settings need a higher feature level. Until then `seat` lacks them.
+        awaits_level: its settings need a higher feature level than the cluster has, so `seat` omits
+            them for now.
         born_ms: when its cluster was founded; None if it has no placement.
         copied: the moving partitions that it has fully copied from their old replicas.
         chunks: its progress in copying the chunks of large collections. Releases up to 0.4.0 ignore
             it.
-        copy_s: the time that it takes for one copy; 0.0 if it has not made any.
-        copy_bytes_per_s: its pace in its last large move; 0 if there was none. Release 0.1.0
-            ignores it.
-        obstacle: why its part in a change failed last, as words that follow its name; or "".
+        copy_s: the time that it takes to copy one partition; 0.0 if it has not copied any.
+        copy_bytes_per_s: its copy rate in its last large partition move; 0 if there was none.
+            Release 0.1.0 ignores it.
+        obstacle: why its part in a cluster change last failed, as a phrase to print after the
+            node's name; or "".
         failing: the members that it cannot reach, or from which its last attempt to copy failed.
-        is_empty: it leaves, holds nothing, and takes nothing any more.
-        is_undecided: it has accepted a placement without hearing whether that was decided.
+        is_empty: it is leaving the cluster, holds no data, and accepts no more.
+        is_undecided: it has accepted a proposed placement, and has not heard whether it was chosen.
         refills: it lost its disk, and may not have all its data back.
-        facts: the hash of all facts that it knows.
+        facts: the hash of all gossiped cluster metadata that it knows.
         held_bytes: the size of its data.
         room_bytes: how much more fits on its disk.
     """

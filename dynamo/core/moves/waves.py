@@ -85,9 +85,9 @@ def _awaits_chunks(after: Placement, partition: int, survey: Survey) -> bool:
     old, new = after.replicas[partition], after.targets[partition]
     if partition in after.resizing or before.joint.get(partition) == new:
         return False
-    # Replace a dead node at once if waiting would not keep any write from failing. That is so if
-    # the live replicas are a majority of the new set too, or are not even a majority of the old
-    # set.
+    # When a dead node is replaced, wait for the chunks only if that keeps writes working. It makes
+    # no difference if the live replicas are a majority of the new replica set too (writes work
+    # anyway), or are no majority of the old set (writes fail anyway).
     live = sources_of(after, partition)
     if len(live) < len(old) and (
         len(live) < majority(len(old)) or len({*live} & {*new}) >= majority(len(new))

@@ -1,11 +1,11 @@
-"""The facts about regions: the region config, rollback counters, fences and inner actors.
+"""Gossiped facts about regions: the region config, rollback counters, fences and inner actors.
 
-A region raises its *rollback counter* while dead keys are collected, and the others
-remember it. A region whose disks show a lower one has been rolled back
+A region raises its *rollback counter* while it garbage-collects dead keys, and the other regions
+remember the counter. A region whose disks show a lower counter has been rolled back, as to a backup
 (`node/extensions/regions/rollback_guard.py`).
 
-An *inner* actor was drawn after all nodes had stopped talking to a paused region, so that region
-has none of its values (`node/extensions/regions/pauses.py`).
+An *inner* actor is an actor id created after all nodes had stopped talking to a paused region. So
+the paused region has no value that this actor wrote (`node/extensions/regions/pauses.py`).
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,9 +1,10 @@
 """Fences: a cluster that is cut off from other regions for good does not serve shared buckets.
 
-restored   A backup or clone is no region (`node/membership/copies.py`). Each bucket that its
-           original shared is fenced, until an operator unshares it.
-refused    Another region has removed this one, or has found it on old disks. A share with that
-           region is fenced while none of its regions answers, until that region is removed here.
+restored   This cluster is a backup or clone, and so no region (`node/membership/copies.py`).
+           Each bucket that its original shared is fenced, until an operator unshares it.
+refused    Another region has removed this one, or has found that it runs on outdated disks.
+           A bucket shared with that region is fenced while no other region that shares it
+           answers, until the refusing region is removed here.
 
 Writes to such a bucket would never reach the other regions, and reads may show what those regions
 have deleted. A dump still works. Release 0.4.0 refuses only writes, and 0.3.0 stores these facts
@@ -79,7 +80,7 @@ class Fences:
         return found
 
     def after_restore(self, original: RegionConfig) -> list[Fact]:
-        """The facts with which a backup or clone fences the buckets that its original shared."""
+        """The facts to gossip so that a backup or clone fences the buckets its original shared."""
         facts = []
         for share in original.shares.values():
             if others := ", ".join(map(original.name_of, original.others(share))):

@@ -296,7 +296,7 @@ def failed_requests(seen: Evidence) -> Iterator[Finding]:
 
 
 def refused_commands(seen: Evidence) -> Iterator[Finding]:
-    """Report Redis commands refused as unsupported or not granted; some applications hide that."""
+    """Report Redis commands refused as unsupported or forbidden; applications may hide that."""
     if nodes := seen.nodes_where(lambda vitals: vitals.recent.refused_commands):
         count = seen.total(lambda vitals: vitals.recent.refused_commands)
         yield Finding(

@@ -33,7 +33,7 @@ class ClientConnections:
     Attributes:
         open: the connections, oldest first, so that a simulation closes them in the same order.
         tasks: the connections' tasks, each of which ends soon after its connection.
-        heads: limits the memory for their large request headers.
+        heads: limits the memory that all connections use for large request headers.
         rejected_count: connections that were closed at once, as there were too many.
         is_draining: the next answer on each connection is its last.
         is_stopped: no further request is served.

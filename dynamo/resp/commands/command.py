@@ -156,7 +156,7 @@ class RedisClient:
         return self.api.cluster_ms()
 
     def now_us(self) -> int:
-        """The same in microseconds."""
+        """The cluster's time in microseconds."""
         return 1000 * self.now_ms()
 
     def seed(self) -> int:

@@ -61,7 +61,7 @@ class FillTries(Request[ChunksWanted]):
 
 @reply(213)
 class ChunksHeld(Reply):
-    """Encoded chunks, parents first, and the pause that the requester makes before asking again."""
+    """Encoded chunks, parents first, and how long the requester waits before asking again."""
 
     chunks: Items[bytes]
     pause_ms: int = 0
@@ -73,11 +73,11 @@ class ReadChunks(Request[ChunksHeld]):
 
     Attributes:
         key: the encoded key.
-        roots: the roots of the tries that contain `ids`. The peer pins these tries for `pin_s`
-            seconds, unless that is 0.
+        roots: the roots of the tries that contain `ids`. The peer protects these tries from garbage
+            collection for `pin_s` seconds, unless that is 0.
         is_deep: each chunk is followed by all its descendants.
         bytes_max: the size limit of the reply, which a single chunk may exceed.
-        pace: how the reply is charged to the peer's pacer.
+        pace: which of the peer's rate limits the reply counts against.
     """
 
     key: bytes

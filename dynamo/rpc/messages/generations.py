@@ -31,14 +31,16 @@ class GenerationHeld(Reply):
 
 @request(237, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
 class RegionGeneration(Request[GenerationHeld]):
-    """Asks another region to store a bucket generation (`Flusher.answer`).
+    """Asks another region to store a bucket's generation number (`Flusher.answer`).
+
+    FLUSHDB empties a bucket by starting a new generation (`core/generations.py`).
 
     Attributes:
         origin: the id of the shared bucket.
         key: the encoded bucket.
         number: the number of the bucket generation to store.
-        among: the regions that the flush is sent to. The receiver refuses if it knows of other
-            regions that share the bucket. Empty if no flush waits for the answer.
+        among: the regions that this FLUSHDB is sent to. The receiver refuses if it knows of other
+            regions that share the bucket. Empty if no FLUSHDB waits for the answer.
     """
 
     origin: bytes

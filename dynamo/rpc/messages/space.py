@@ -11,7 +11,7 @@ class SpaceForKey(Reply):
         held_bytes: the size of the replica's durable copy.
         free_bytes: the bytes that a write may add; None if the replica frees space as it is needed.
         spare_bytes: the bytes that a removal may add, which may use part of the disk reserve.
-        is_short: the replica has less free space than it wants.
+        is_short: the replica's free space is below its target (`storage/free_space.py`).
     """
 
     held_bytes: int

@@ -357,8 +357,8 @@ class KeyChunks:
         self._pending.remove(batch)
         if error is not None:
             self.sweep_later()
-            # After a failed removal, unpin all tries, so that its retry can free the chunks it
-            # replaces.
+            # After a failed removal, stop protecting old tries from garbage collection, so that the
+            # retry can free the chunks that it replaces.
             for roots in [*self.pins] if batch.is_removal else ():
                 self.unpin(roots)
         if not self._pending_heads():

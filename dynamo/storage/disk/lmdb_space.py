@@ -32,9 +32,10 @@ _COPIES_BYTES: Final = 2**25
 _MAP_RESERVE_ONE_IN: Final = 16
 _MAP_RESERVE_BYTES_MIN: Final = 2**19
 _MAP_RESERVE_BYTES_MAX: Final = 2**24
-"""The part of LMDB's map kept free for deletions: 1/16, within these limits, at most a quarter.
+"""The bounds of the part of LMDB's memory map that is kept free for deletions.
 
-The reserve file does not help when the map is full. The reserve for placements is additional.
+That part is 1/16 of the map within these bounds, and never more than a quarter. It is needed since
+deleting the reserve file frees only disk space. The reserve for storing placements is additional.
 """
 
 _NODE_BYTES: Final = 16  # what LMDB adds to a pair, at most
@@ -118,7 +119,8 @@ class LmdbSpace:
     def spare_bytes(self) -> int:
         """The bytes that a removal may add: `data_bytes` plus up to half of the reserve.
 
-        If the disk is the limit, and not LMDB's map, the reserve file is the other half.
+        If the disk fills up before LMDB's map does, the reserve file provides the half that stays
+        free.
         """
         half_bytes = min(self._map_reserve_bytes // 2, reserve.BYTES_MIN)
         return max(self._end_of_data + half_bytes - self.used_bytes, 0)

@@ -40,7 +40,7 @@ SCORE_BYTES: Final = 8
 NAMED_MAX: Final = 30_000
 
 _CHANGE_STEPS: Final = 10
-# The most looked-up members that `end_name` scans. With more, it flushes them first.
+# The most members held in memory that `end_name` scans. With more, it first writes them to chunks.
 _SCANNED_MEMBERS_MAX: Final = 128
 _CLAIMED, _CONTESTED = b"\0", b"\1"
 _DOUBLE: Final = struct.Struct(">d")
@@ -54,11 +54,12 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     A member's `ContentNode` that was looked up may be changed in place, until `tries` is used.
 
-    Without a forest it is an *outline*: it has a length, but lookups raise `ChunksMissing`.
+    Without a `Forest` to load chunks from, it is an *outline*: it has a length, but lookups raise
+    `ChunksMissing`.
 
     Attributes:
-        grown: the largest member that has grown, encoded.
-        held_bytes: the stored size of the members that were looked up since the last flush.
+        grown: the encoding of the largest member that has grown, for checking the size limit.
+        held_bytes: the stored size of the members that were looked up since the last `flush`.
     """
 
     grown = b""
@@ -73,7 +74,8 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         self._open: dict[bytes, ContentNode | None] = {}
         # The trie key and stored value of each member that was looked up.
         self._stored: dict[bytes, tuple[bytes, bytes | None]] = {}
-        # How many of the first, and of the last, stored members are known to be in `_open`.
+        # How many members at the start, and at the end, of the stored list are known to be loaded
+        # into `_open`.
         self._loaded_counts_at_ends = [0, 0]
 
     @property

@@ -43,8 +43,8 @@ class Rewrite(NamedTuple):
         rule: computes each member of the result.
         inputs: the source collections, which must not change.
         base: the collection from which the result starts.
-        changed: a superset of the trie keys in which the result differs from `base`. A None among
-            them allows a pause.
+        changed: a superset of the trie keys in which the result differs from `base`. A None in the
+            sequence marks a point where the rewrite may pause.
         kept: a superset of the result's trie keys; None if the result must begin as `base`.
     """
 

@@ -70,7 +70,7 @@ class Selector:
         else:
             for at, member in enumerate(self._rest()):
                 forest = children.forest
-                # Never pause before the first member: loading it alone can use up a slice.
+                # Never pause before the first member: loading it alone can use up a time slice.
                 if pauses and at and forest.is_slice_over:
                     return False
                 self._taken += 1

@@ -110,7 +110,7 @@ def share_an_entry(one: ContentNode, other: ContentNode) -> bool:
     """Whether two collections have entries with the same dot, at the root or in the same member."""
     if _shared(b"", [ContentNode(one.entries), ContentNode(other.entries)]):
         return True
-    # If the members are unreadable, True is safe, as it leads to the later expiry.
+    # If the chunks are unavailable, this returns True. That is safe: the later expiry then wins.
     return may_keep_a_member(_shared, *sorted((one, other), key=lambda root: len(root.children)))
 
 

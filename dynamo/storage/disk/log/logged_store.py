@@ -185,7 +185,7 @@ class LoggedStore:
             return None
         reserve.release(self._path)
         try:
-            # Two empty transactions, since LMDB reuses a freed page only after further ones.
+            # Commit two empty transactions: LMDB reuses a freed page only after later commits.
             for _ in range(2):
                 self._store.write({}, self._store.position)
             self._store.write(changes)
