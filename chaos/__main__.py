@@ -34,9 +34,9 @@ Usage: {name} COMMAND [ARGS]...
 def run(arguments: Sequence[str], *, prog_name: str) -> None:
     """Run a command of the lab and exit, or say which packages it lacks."""
     if list(arguments[:1]) in (["exec"], ["new"]):
-        from chaos.commands import basic_commands
+        from chaos.commands import commands_without_extras
 
-        basic_commands(arguments, prog_name=prog_name)
+        commands_without_extras(arguments, prog_name=prog_name)
     if (names := missing()) and "--simulated" not in arguments:
         lack = f"needs packages that are not installed ({', '.join(names)})"
         remedy = command_for_extra("chaos")

@@ -109,7 +109,7 @@ _node_command = click.option(
 _secure = click.option(
     "--secure", is_flag=True, help="With TLS between nodes and to clients, and with logins."
 )
-_simulated = click.option(
+_simulated_option = click.option(
     "--simulated",
     is_flag=True,
     help="Run the nodes on virtual time, without Toxiproxy. A seed always gives the same result.",
@@ -153,7 +153,7 @@ def list_() -> None:
 @main.command()
 @click.argument("name")
 @_seed
-@_simulated
+@_simulated_option
 @_cluster_options
 def run(name: str, simulated: bool, **options: Unpack[_Options]) -> None:
     """Run the experiment, or set of experiments, called NAME.
@@ -178,7 +178,7 @@ def run(name: str, simulated: bool, **options: Unpack[_Options]) -> None:
 @click.option(
     "--light", is_flag=True, help="For a busy machine: half the load, and no trial without a fault."
 )
-@_simulated
+@_simulated_option
 @_cluster_options
 def matrix(
     faults: tuple[str, ...], light: bool, simulated: bool, **options: Unpack[_Options]

@@ -25,11 +25,11 @@ _CANNOT_WORK, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
-def basic_commands() -> None:
+def commands_without_extras() -> None:
     """Holds the commands, so that they can run without `cli.py`."""
 
 
-@basic_commands.command()
+@commands_without_extras.command()
 @click.argument("file", type=click.Path(path_type=Path), default="experiment.toml")
 def new(file: Path) -> None:
     """Write an experiment of your own into FILE, to edit and run."""
@@ -42,7 +42,7 @@ def new(file: Path) -> None:
     click.echo(f"Edit {file}, and then: dynamo chaos run {shlex.quote(str(file))}")
 
 
-@basic_commands.command("exec", context_settings={"allow_interspersed_args": False})
+@commands_without_extras.command("exec", context_settings={"allow_interspersed_args": False})
 @click.option("--seed", type=click.IntRange(0, _SEED_MAX), help="Seeds the faults and their times.")
 @click.option(
     "--fault",

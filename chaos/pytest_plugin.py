@@ -11,8 +11,8 @@ import pytest
 if TYPE_CHECKING:
     from chaos.fixtures.simulation import SimulatedTest
 
-_SIMULATION: Final = "dynamo_simulation"
-_TEST: Final["pytest.StashKey[SimulatedTest]"] = pytest.StashKey()
+_SIMULATION_FIXTURE: Final = "dynamo_simulation"
+_TEST_STASH_KEY: Final["pytest.StashKey[SimulatedTest]"] = pytest.StashKey()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -61,7 +61,7 @@ def pytest_fixture_setup(
     fixturedef: "pytest.FixtureDef[Any]", request: pytest.FixtureRequest
 ) -> Generator[None, object, object]:
     """Defer the fixtures of a simulated test, so that each run of the test sets them up again."""
-    if fixturedef.scope != "function" or _SIMULATION not in request.fixturenames:
+    if fixturedef.scope != "function" or _SIMULATION_FIXTURE not in request.fixturenames:
         return (yield)
     from chaos.fixtures.simulation import deferred
 
@@ -73,12 +73,14 @@ def pytest_fixture_setup(
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
     """Save the function of a simulated test before another plugin wraps it."""
     __tracebackhide__ = True
-    if isinstance(item, pytest.Function) and _SIMULATION in item.fixturenames:
+    if isinstance(item, pytest.Function) and _SIMULATION_FIXTURE in item.fixturenames:
         from chaos.fixtures.simulation import SimulatedTest
 
-        item.stash[_TEST] = SimulatedTest(item)
+        item.stash[_TEST_STASH_KEY] = SimulatedTest(item)
     elif any(marker.name == "dynamo_faults" for marker in item.own_markers):
-        pytest.fail(f"the marker dynamo_faults needs the fixture {_SIMULATION}", pytrace=False)
+        pytest.fail(
+            f"the marker dynamo_faults needs the fixture {_SIMULATION_FIXTURE}", pytrace=False
+        )
     return (yield)
 
 
@@ -86,9 +88,9 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     """Run a simulated test, in place of pytest or its plugin for asyncio."""
     __tracebackhide__ = True
-    if _TEST not in pyfuncitem.stash:
+    if _TEST_STASH_KEY not in pyfuncitem.stash:
         return None
-    pyfuncitem.stash[_TEST].run()
+    pyfuncitem.stash[_TEST_STASH_KEY].run()
     return True
 
 
@@ -98,12 +100,12 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Attach the search's result to the test report, so that it also reaches xdist's controller."""
     report = yield
-    if report.when == "call" and (test := item.stash.get(_TEST, None)):
-        del item.stash[_TEST]
+    if report.when == "call" and (test := item.stash.get(_TEST_STASH_KEY, None)):
+        del item.stash[_TEST_STASH_KEY]
         if test.report and (add_section := getattr(report.longrepr, "addsection", None)):
-            add_section(_SIMULATION, test.report)
+            add_section(_SIMULATION_FIXTURE, test.report)
         elif test.summary and report.passed:
-            report.user_properties.append((_SIMULATION, test.summary))
+            report.user_properties.append((_SIMULATION_FIXTURE, test.summary))
     return report
 
 
@@ -113,8 +115,8 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:  # noqa: ANN401  no 
         f"{report.nodeid}: {summary}"
         for report in terminalreporter.stats.get("passed", ())
         for name, summary in report.user_properties
-        if name == _SIMULATION
+        if name == _SIMULATION_FIXTURE
     ]
     if lines:
-        terminalreporter.write_sep("-", _SIMULATION)
+        terminalreporter.write_sep("-", _SIMULATION_FIXTURE)
         terminalreporter.write_line("\n".join(lines))

@@ -18,7 +18,7 @@ if has_redis():  # without redis-py, a simulated run can still have HTTP clients
     from redis.asyncio.connection import ConnectionPool
     from redis.exceptions import RedisError, ResponseError
 
-    from chaos.access.redis_pool import pool_to
+    from chaos.access.redis_pool import create_redis_pool
 
 MASTER_NAME: Final = "chaos"
 
@@ -147,5 +147,7 @@ class RedisClient:
     def _pool(self, node: str, database: int) -> "ConnectionPool":
         if (node, database) not in self._pools:
             address = self._servers.addresses[node]
-            self._pools[node, database] = pool_to(address, database, self._tls, self._login)
+            self._pools[node, database] = create_redis_pool(
+                address, database, self._tls, self._login
+            )
         return self._pools[node, database]

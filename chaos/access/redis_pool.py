@@ -9,7 +9,7 @@ from redis.asyncio.connection import Connection, ConnectionPool
 from dynamo.core.ids import Address
 
 
-def pool_to(
+def create_redis_pool(
     address: Address, database: int, tls: SSLContext | None, login: tuple[str, str]
 ) -> ConnectionPool:
     """Create a pool whose connections have no socket timeout, and decode replies to `str`."""

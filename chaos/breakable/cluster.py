@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Self
 
-from chaos.breakable.control import ON_CHANGE, ClusterControl
+from chaos.breakable.control import ON_CHANGE_APPLIED, ClusterControl
 from chaos.errors import SettingError
 from chaos.model.calls import FaultCalls
 from chaos.model.verbs import FaultSpec
@@ -197,11 +197,11 @@ class BreakableCluster(FaultCalls[Fault]):
         made = Future[str]()
 
         async def reporting(control: ClusterControl) -> str:
-            ON_CHANGE.set(lambda: None if made.done() else made.set_result(""))
+            ON_CHANGE_APPLIED.set(lambda: None if made.done() else made.set_result(""))
             return await work(control)
 
         noticed = self._submit(reporting)
-        wait([noticed, made] if _is_in_loop() else [noticed], return_when=FIRST_COMPLETED)
+        wait([noticed, made] if _is_in_event_loop() else [noticed], return_when=FIRST_COMPLETED)
         if noticed.done():
             noticed.result()
         return noticed
@@ -239,7 +239,7 @@ class BreakableCluster(FaultCalls[Fault]):
         return started
 
 
-def _is_in_loop() -> bool:
+def _is_in_event_loop() -> bool:
     try:
         asyncio.get_running_loop()
     except RuntimeError:

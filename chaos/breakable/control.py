@@ -40,7 +40,7 @@ from dynamo.local.settling import ask_removed
 _LOCK_WAIT_S_MAX: Final = 60.0
 _HISTORY_MAX: Final = 50
 
-ON_CHANGE: Final = ContextVar[Callable[[], object]]("on_change", default=lambda: None)
+ON_CHANGE_APPLIED: Final = ContextVar[Callable[[], object]]("on_change", default=lambda: None)
 """A callback that runs once a fault or repair is applied, before the nodes have noticed it."""
 
 
@@ -194,7 +194,9 @@ class ClusterControl:
         async with self._turn():
             self._faults.end(VERBS)
             said = await self._repaired(self.nodes)
-            await observations.wait_until_clear(lambda: observations.why_unequal(self._serving[0]))
+            await observations.wait_until_clear(
+                lambda: observations.why_replicas_differ(self._serving[0])
+            )
             return said
 
     async def reset(self) -> str:
@@ -206,7 +208,7 @@ class ClusterControl:
             await emptied(self._local)
             await set_links(self._mesh, self._faults)
             await observations.wait_until_clear(
-                lambda: observations.why_unnoticed(self._serving, self.show())
+                lambda: observations.why_faults_unnoticed(self._serving, self.show())
             )
             return "The cluster is healed and empty."
 
@@ -273,7 +275,7 @@ class ClusterControl:
             )
 
     async def _moved(self) -> None:
-        ON_CHANGE.get()()
+        ON_CHANGE_APPLIED.get()()
         try:
             await self._local.settled()
         except StartupError as error:
@@ -320,9 +322,9 @@ class ClusterControl:
         return said
 
     async def _noticed(self) -> str:
-        ON_CHANGE.get()()
+        ON_CHANGE_APPLIED.get()()
         await observations.wait_until_clear(
-            lambda: observations.why_unnoticed(self._serving, self.show())
+            lambda: observations.why_faults_unnoticed(self._serving, self.show())
         )
         return await self.describe()
 

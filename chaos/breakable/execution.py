@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from aiohttp import web
 
-from chaos.breakable.control import ON_CHANGE, ClusterControl
+from chaos.breakable.control import ON_CHANGE_APPLIED, ClusterControl
 from chaos.errors import LabError, ServerMissing
 from chaos.host.ports import HOST
 from chaos.model.verbs import FaultSpec
@@ -23,7 +23,7 @@ from chaos.toxiproxy.getting import Say
 from dynamo.errors import DynamoError
 from dynamo.terminal.options import NODES_VARIABLE
 
-_CALM_S: Final = (0.5, 2.0)
+_FAULT_FREE_S: Final = (0.5, 2.0)
 _FAULT_DURATION_S: Final = (1.0, 4.0)
 _STOP_S_MAX: Final = 5.0
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
@@ -45,7 +45,9 @@ def turns(seed: int, nodes: Sequence[str], faults: Sequence[FaultSpec]) -> Itera
     rng = Random(seed)
     for given in itertools.cycle(faults or [None]):
         yield Turn(
-            rng.uniform(*_CALM_S), given or _drawn(rng, nodes), rng.uniform(*_FAULT_DURATION_S)
+            rng.uniform(*_FAULT_FREE_S),
+            given or _drawn(rng, nodes),
+            rng.uniform(*_FAULT_DURATION_S),
         )
 
 
@@ -154,12 +156,12 @@ class Execution:
             self._faults += 1
             self._tell(f"{turn.fault.sentence} ({turn.fault})")
 
-        before = ON_CHANGE.set(begun)
+        before = ON_CHANGE_APPLIED.set(begun)
         await control.make(turn.fault, turn)
         await self._is_recovery_requested_within(turn.lasts_s)
-        ON_CHANGE.set(lambda: self._tell("that fault has ended"))
+        ON_CHANGE_APPLIED.set(lambda: self._tell("that fault has ended"))
         await control.undo(turn)
-        ON_CHANGE.reset(before)
+        ON_CHANGE_APPLIED.reset(before)
 
     async def _is_recovery_requested_within(self, wait_s: float) -> bool:
         with suppress(TimeoutError):

@@ -25,7 +25,7 @@ NOTICED_S_MAX: Final = 30.0  # how long to wait for nodes to notice a change; 2 
 LOAD_BUCKET: Final = "demo-load"
 """The bucket for the demo page's generated load. Conflicts in it are not reported."""
 
-_SEARCH_S_MAX: Final = 5.0
+_CONFLICT_SEARCH_S_MAX: Final = 5.0
 _NAMED_MAX: Final = 5
 
 
@@ -48,7 +48,7 @@ async def wait_until_clear(obstacle: Callable[[], Awaitable[str]]) -> None:
         raise ClusterError(f"the change is made, but after {NOTICED_S_MAX:g} s {why}")
 
 
-async def why_unnoticed(nodes: Iterable[NodeProcess], situation: Situation) -> str:
+async def why_faults_unnoticed(nodes: Iterable[NodeProcess], situation: Situation) -> str:
     """Describe a node whose failure detector disagrees with `situation`; "" if all agree."""
     for node in nodes:
         async with node.client(ASK_S_MAX) as client:
@@ -75,7 +75,7 @@ async def hints_delivered(node: NodeProcess) -> int:
         return cast("int", (await client.stats())["hints_delivered_total"])
 
 
-async def why_unequal(node: NodeProcess) -> str:
+async def why_replicas_differ(node: NodeProcess) -> str:
     """Return a reason to wait if the replicas of any key differ; "" if all are equal."""
     async with node.client(ASK_S_MAX) as client:
         return "" if (await client.divergence(keys_max=1))["equal"] else "replicas still differ"
@@ -92,13 +92,13 @@ async def conflicts(node: NodeProcess) -> str:
     """A sentence that names the keys with siblings, and says if not all keys could be read."""
     named, count, is_complete = list[str](), 0, False
     with suppress(TimeoutError, DynamoError):
-        async with asyncio.timeout(_SEARCH_S_MAX), node.client(ASK_S_MAX) as client:
+        async with asyncio.timeout(_CONFLICT_SEARCH_S_MAX), node.client(ASK_S_MAX) as client:
             async for key in _keys_in_conflict(client):
                 named, count = sorted([*named, key])[:_NAMED_MAX], count + 1
         is_complete = True
     said = f"{pluralize(count, 'key is', 'keys are') if count else 'No key is'} in conflict"
     if not is_complete:
-        said += f" among those that could be read within {_SEARCH_S_MAX:g} s"
+        said += f" among those that could be read within {_CONFLICT_SEARCH_S_MAX:g} s"
     more = " and others" if count > len(named) else ""
     return f"{said}: {', '.join(named)}{more}." if count else f"{said}."
 

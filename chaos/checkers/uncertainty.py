@@ -37,28 +37,30 @@ def share_of(outcomes: Iterable[tuple[Hashable, bool]]) -> Share:
     share = hits.total() / count if count else 0.0
     if keys < 2:
         return Share(100 * share, (0.0, 100.0))
-    quantile = _student(keys - 1)
+    quantile = _student_t_quantile(keys - 1)
     # Keys that were not sampled may behave differently, even if the sample shows no variance.
     # `unseen` is an upper bound for their fraction.
-    _, unseen = _wilson(0.0, count**2 / sum(total**2 for total in totals.values()), quantile)
+    _, unseen = _wilson_interval(
+        0.0, count**2 / sum(total**2 for total in totals.values()), quantile
+    )
     low, high = min(share, 1 - unseen), max(share, unseen)
     if 0 < share < 1:
         residuals = sum((hits[key] - share * total) ** 2 for key, total in totals.items())
         variance = residuals / count**2 * keys / (keys - 1)
         effective = min(count, share * (1 - share) / variance) if variance else count
         half_step = 0.5 / effective  # the correction for continuity
-        low = min(low, _wilson(max(0.0, share - half_step), effective, quantile)[0])
-        high = max(high, _wilson(min(1.0, share + half_step), effective, quantile)[1])
+        low = min(low, _wilson_interval(max(0.0, share - half_step), effective, quantile)[0])
+        high = max(high, _wilson_interval(min(1.0, share + half_step), effective, quantile)[1])
     return Share(100 * share, (100 * low, 100 * high))
 
 
-def _student(degrees: int) -> float:
+def _student_t_quantile(degrees: int) -> float:
     """The quantile of Student's t that corresponds to `_Z` (Abramowitz and Stegun, 26.7.5)."""
     second = (5 * _Z**5 + 16 * _Z**3 + 3 * _Z) / (96 * degrees**2)
     return _Z + (_Z**3 + _Z) / (4 * degrees) + second
 
 
-def _wilson(share: float, count: float, quantile: float) -> tuple[float, float]:
+def _wilson_interval(share: float, count: float, quantile: float) -> tuple[float, float]:
     added = quantile**2 / count
     middle = (share + added / 2) / (1 + added)
     half = sqrt(added * share * (1 - share) + added**2 / 4) / (1 + added)

@@ -16,7 +16,7 @@ _DATA_DIR_DEFAULT: Final = Path("dynamo-demo")
 _ANSWER_S_MAX: Final = 240.0  # HTTP timeout; longer than all deadlines of one subcommand together
 
 
-class _Verb(click.Command):
+class _VerbCommand(click.Command):
     """A command that sends its name and parameters to the demo, so its function needs no body."""
 
     def __init__(self, *args: Any, **extra: Any) -> None:  # noqa: ANN401  as click has them
@@ -41,7 +41,7 @@ class _Verb(click.Command):
 
 
 class _Verbs(click.Group):
-    command_class = _Verb
+    command_class = _VerbCommand
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.commands)

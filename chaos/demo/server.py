@@ -22,7 +22,7 @@ from chaos.toxiproxy.getting import Say
 from dynamo.errors import DynamoError
 from dynamo.net.browser_guard import refusal_reason
 
-_HOSTS: Final = frozenset({"localhost"})
+_ALLOWED_HOSTS: Final = frozenset({"localhost"})
 _BODY_BYTES_MAX: Final = 64 * 1024
 _STOP_S_MAX: Final = 0.2  # at shutdown, subcommands that run longer than this are cancelled
 
@@ -34,7 +34,7 @@ class Demo(NamedTuple):
     url: str
 
 
-class _Verb(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _VerbRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     verb: str
     sides: tuple[str, ...] = ()
     source: str = ""
@@ -98,18 +98,18 @@ async def running_demo(
 
 def _application(cluster: ClusterControl) -> web.Application:
     async def run_verb(request: web.Request) -> web.Response:
-        verb = msgspec.json.decode(await request.read(), type=_Verb)
+        verb = msgspec.json.decode(await request.read(), type=_VerbRequest)
         return web.json_response({"said": await verb.run(cluster)})
 
-    app = web.Application(middlewares=[_guarded], client_max_size=_BODY_BYTES_MAX)
+    app = web.Application(middlewares=[_guard_middleware], client_max_size=_BODY_BYTES_MAX)
     app.router.add_post("/verbs", run_verb)
     add_page(app, cluster)
     return app
 
 
 @web.middleware
-async def _guarded(request: web.Request, handler: Handler) -> web.StreamResponse:
-    if reason := refusal_reason(request.headers, _HOSTS):
+async def _guard_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
+    if reason := refusal_reason(request.headers, _ALLOWED_HOSTS):
         return web.json_response({"error": reason}, status=403)
     try:
         return await handler(request)

@@ -51,7 +51,7 @@ PROCESS_VERBS: Final = ("clock", "kill", "pause")
 _TABLES_MAX: Final = 20
 
 _Count = Annotated[int, Meta(ge=1, le=12, description="a whole number from 1 to 12")]
-_Primaries = Annotated[int, Meta(ge=0, le=12, description="a whole number from 0 to 12")]
+_PrimaryCount = Annotated[int, Meta(ge=0, le=12, description="a whole number from 0 to 12")]
 _Percent = Annotated[float, Meta(ge=0, le=100, description="a number from 0 to 100, without %")]
 _Table = TypeVar("_Table", bound=Struct)
 
@@ -97,8 +97,8 @@ class Quorum(Struct, frozen=True):
 
     r: _Count
     w: _Count
-    pr: _Primaries = 0
-    pw: _Primaries = 0
+    pr: _PrimaryCount = 0
+    pw: _PrimaryCount = 0
     n: _Count = N
     sloppy: Annotated[bool, Meta(description="true or false")] = True
     conflicts: Annotated[Literal["siblings", "lww"], Meta(description='"siblings" or "lww"')] = (

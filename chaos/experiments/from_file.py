@@ -27,7 +27,7 @@ from chaos.trial.playing import traffics_of
 from chaos.trial.stage import Stage
 from chaos.workloads.registers import Registers
 
-_PREDICTABLE: Final = frozenset({"split", "cut", "kill", "pause"})
+_PREDICTABLE_FAULT_KINDS: Final = frozenset({"split", "cut", "kill", "pause"})
 _MEASURES: Final = {
     "refused": "requests are refused",
     "stale": "reads are stale",
@@ -167,7 +167,7 @@ def _steps(file: ExperimentFile) -> dict[_StartAndDuration, list[FaultSpec]]:
 
 def _is_predictable(file: ExperimentFile) -> bool:
     verbs = {file.spec(timed).verb for timed in file.faults}
-    return len(_steps(file)) == 1 and verbs <= _PREDICTABLE
+    return len(_steps(file)) == 1 and verbs <= _PREDICTABLE_FAULT_KINDS
 
 
 def _expectation(quorum: Quorum, measure: str) -> str:

@@ -98,7 +98,7 @@ class _Size(NamedTuple):
 _FULL, _LIGHT = _Size(registers=32, sets=16), _Size(registers=16, sets=8)
 
 _KEY_RATE_HZ: Final = 0.25
-_CALM_S: Final = 1.5
+_FAULT_FREE_S: Final = 1.5
 _FAULT_S: Final = 15.0
 
 _SLOW_HEARTBEATS: Final = {"heartbeat_interval_s": 0.4, "gossip_interval_s": 0.4}
@@ -224,7 +224,7 @@ class Matrix(Experiment):
         self, faults: Sequence[str] = FAULTS, *, light: bool = False, calm: bool = True
     ) -> None:
         """Plan a trial per fault. `light` uses half the keys; `calm` adds a fault-free trial."""
-        self._has_calm = calm
+        self._has_fault_free_trial = calm
         self._is_light = light
         self._faults = tuple(fault for fault in FAULTS if fault in faults)
 
@@ -235,7 +235,7 @@ class Matrix(Experiment):
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         kind = CutKind(preferred(cuts))  # all of them would be three matrices
-        names = (CALM, *self._faults) if self._has_calm else self._faults
+        names = (CALM, *self._faults) if self._has_fault_free_trial else self._faults
         load = _load(_LIGHT if self._is_light else _FULL, seed)
         return tuple(_plan(name, HARDSHIPS[name], kind, load) for name in names)
 
@@ -264,7 +264,7 @@ def _plan(name: str, hardship: Hardship, kind: CutKind, load: Sequence[Flow]) ->
         ],
         node=_SLOW_HEARTBEATS,
         load=load,
-        calm_s=_CALM_S if fault else _FAULT_S,
+        calm_s=_FAULT_FREE_S if fault else _FAULT_S,
         faults=() if fault is None else (known(fault, _FAULT_S),),
         frugal=True,
     )

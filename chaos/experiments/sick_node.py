@@ -24,7 +24,7 @@ it simply counts as down."""
 
 FAULT_S: Final = 25.0
 NOTICED_S: Final = 5.0
-PERCENT_MIN: Final = 99.0
+SICK_ANSWERED_PERCENT_MIN: Final = 99.0
 P99_FACTOR_MAX: Final = 2
 
 HTTP: Final = Mode(r=2, w=2, sloppy=True)
@@ -54,7 +54,9 @@ def _compared(protocol: str, mode: Mode, sick: Trial, dead: Trial) -> Findings:
     return Findings(
         observed=f"{share}; {speed}.",
         rules=(
-            stated(f"{protocol} {ANSWERED}", sick, share, holds=answered >= PERCENT_MIN),
+            stated(
+                f"{protocol} {ANSWERED}", sick, share, holds=answered >= SICK_ANSWERED_PERCENT_MIN
+            ),
             stated(f"{protocol} {LATENCY_RULE}", sick, speed, holds=is_as_quick),
         ),
         figures=(
@@ -82,8 +84,8 @@ class SickNode(Experiment):
         " HTTP and Redis clients ask the other nodes."
     )
     must_hold = (
-        f"From {NOTICED_S:g} s on, {PERCENT_MIN:g} % of the requests are answered, and their p99 is"
-        f" at most {P99_FACTOR_MAX} times that beside the dead node."
+        f"From {NOTICED_S:g} s on, {SICK_ANSWERED_PERCENT_MIN:g} % of the requests are answered,"
+        f" and their p99 is at most {P99_FACTOR_MAX} times that beside the dead node."
     )
     expect = (no_worse_than_dead,)
 

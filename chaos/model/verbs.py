@@ -51,7 +51,7 @@ class FaultSpec:
     offset_s: float = 0.0
 
     def __post_init__(self) -> None:
-        row = _row_of(self.verb)
+        row = _verb_named(self.verb)
         extras = {name for name in ("one_way", "delay_ms", "offset_s") if getattr(self, name)}
         if len(self.groups) not in row.groups or extras - {row.extra}:
             raise _misspelled(self.verb)
@@ -72,7 +72,7 @@ class FaultSpec:
     def parse(cls, text: str) -> "FaultSpec":
         """Parse text such as "cut n1 n2 --one-way", as `str` writes it. Raises `SettingError`."""
         verb, *words = re.sub(r"\s*,\s*", ",", text).replace("--ms=", "--ms ").split() or [""]
-        extra, one_way, delay_ms, offset_s = _row_of(verb).extra, False, 0, 0.0
+        extra, one_way, delay_ms, offset_s = _verb_named(verb).extra, False, 0, 0.0
         try:
             if extra == "one_way" and (one_way := "--one-way" in words):
                 words.remove("--one-way")
@@ -284,7 +284,7 @@ def _require_known(names: Sequence[str], known: Collection[str]) -> None:
             raise SettingError(f"there is no node {name!r:.40}; the nodes are {','.join(known)}")
 
 
-def _row_of(verb: str) -> Verb:
+def _verb_named(verb: str) -> Verb:
     if verb not in VERBS:
         meant = suspected_name(verb[:40], VERBS)
         hint = f"did you mean {meant!r}?" if meant else f"the faults are {', '.join(VERBS)}"

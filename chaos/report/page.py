@@ -17,7 +17,7 @@ from chaos.report.grouping import rules_of
 from chaos.report.style import Chart
 from chaos.report.svg import svg_of
 from chaos.report.times import load_of
-from chaos.report.words import SIGNS, SIMULATED, apart, banner, clean, number
+from chaos.report.words import SIGNS, SIMULATED_RUN_NOTE, apart, banner, clean, number
 
 _OPEN_TRIALS_MAX = 3
 _PROBLEMS_MAX = 20
@@ -67,7 +67,7 @@ def page_of(recording: Recording, judgement: Judgement, gallery: Gallery) -> str
             figures=[one for one in found.figures if _is_of_run(one, recording)],
             facts=_facts(recording, judgement),
             n=max((m.n for trial in recording.trials for m in trial.head.modes), default=3),
-            simulated=SIMULATED if judgement.simulated else "",
+            simulated=SIMULATED_RUN_NOTE if judgement.simulated else "",
             lead=gallery.lead and _picture(gallery.lead),
             pictures=_pictures(gallery.of_run, gallery),
             sections=list(_sections(recording, judgement, gallery)),

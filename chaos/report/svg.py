@@ -12,7 +12,7 @@ from matplotlib.transforms import Bbox
 
 from chaos.model.findings import Verdict
 from chaos.report.style import INK, THEMED, WIDTH_IN, Chart, rules
-from chaos.report.words import SIMULATED
+from chaos.report.words import SIMULATED_RUN_NOTE
 
 _RASTER_DPI = 150
 _PNG_DPI = 130
@@ -54,9 +54,8 @@ def png_of(chart: Chart, verdict: Verdict | None = None, *, simulated: bool = Fa
         width_in, height_in = figure.get_size_inches()
         text, colour = _MARKS[verdict] if verdict else ("", INK)
         if simulated:
-            text = (
-                f"{text.partition(':')[0]} · {SIMULATED if width_in >= WIDTH_IN else 'Simulated'}"
-            )
+            note = SIMULATED_RUN_NOTE if width_in >= WIDTH_IN else "Simulated"
+            text = f"{text.partition(':')[0]} · {note}"
         mark = figure.text(
             0.1,
             height_in + 0.08,

@@ -10,7 +10,9 @@ from chaos.model.findings import Figure, RuleOutcome, Verdict, deciding
 
 NOTHING = "-"
 
-SIMULATED: Final = "Simulated: the nodes' real code, with simulated time, network and disks"
+SIMULATED_RUN_NOTE: Final = (
+    "Simulated: the nodes' real code, with simulated time, network and disks"
+)
 
 SIGNS: Final[dict[Verdict, str]] = {Verdict.PASS: "✔", Verdict.FAIL: "✘", Verdict.INVALID: "⚠"}
 

@@ -93,7 +93,7 @@ def simulate(batch: Batch, console: Console) -> Verdict:
 
     orders = batch.orders()
     for order in orders:
-        simulating.require_possible(order)
+        simulating.require_simulable(order)
     _make(batch.directory)
     judgements, bar = [], Bar(console, 0.0)
     with bar.without_estimate():

@@ -52,7 +52,7 @@ _T = TypeVar("_T")
 Opened = tuple[lab.Lab, tuple[Probe, ...]]
 """A running store, and the results of the probes that check that fault injection works."""
 
-Opener = Callable[[TrialPlan, Path, Callable[[], float]], AbstractAsyncContextManager[Opened]]
+StoreOpener = Callable[[TrialPlan, Path, Callable[[], float]], AbstractAsyncContextManager[Opened]]
 """Starts the store for a trial plan, given a directory for its files and the trial's clock."""
 
 
@@ -141,7 +141,9 @@ async def _opened(
         yield store, await probing
 
 
-async def perform_trial(order: Order, plan: TrialPlan, opener: Opener, progress: Progress) -> Trial:
+async def perform_trial(
+    order: Order, plan: TrialPlan, opener: StoreOpener, progress: Progress
+) -> Trial:
     """Perform one trial on the store that `opener` starts, and return what was recorded."""
     loop = asyncio.get_running_loop()
     started_s = loop.time()

@@ -18,7 +18,7 @@ from chaos.trial.stores.store import Wiring
 from dynamo.process.installation import command_for_extra
 
 
-def require_possible(order: Order) -> None:
+def require_simulable(order: Order) -> None:
     """Raise `SettingError` if the run needs something that the simulation does not have."""
     if order.wiring != Wiring():
         raise SettingError(

@@ -18,10 +18,10 @@ SEEDS_PER_BASELINE: Final = 20
 """How many consecutive seeds use the same simulation seed. They differ only in their faults, and
 share the network's timing, the test's randomness, and one baseline run without faults."""
 
-DURATIONS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 3.0, 5.0, 8.0, 15.0)
+FAULT_DURATIONS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 3.0, 5.0, 8.0, 15.0)
 
-_REPLAY: Final = re.compile(r"(\d{1,18}):([^#]*)(?:#([0-9a-f]+))?")
-_TIMED: Final = re.compile(r"(.+) at (\d{1,9}) for (\d{1,9}(?:\.\d+)?)s")
+_REPLAY_PATTERN: Final = re.compile(r"(\d{1,18}):([^#]*)(?:#([0-9a-f]+))?")
+_TIMED_FAULT_PATTERN: Final = re.compile(r"(.+) at (\d{1,9}) for (\d{1,9}(?:\.\d+)?)s")
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,9 +60,9 @@ class Case:
 
 def parse_replay(text: str) -> tuple[Case, str]:
     """Parse a value of `--dynamo-replay` into its case and trace digest. Raises `SettingError`."""
-    whole = _REPLAY.fullmatch(text.strip())
+    whole = _REPLAY_PATTERN.fullmatch(text.strip())
     parts = whole[2].split(";") if whole and whole[2].strip() else []
-    found = [timed for part in parts if (timed := _TIMED.fullmatch(part.strip()))]
+    found = [timed for part in parts if (timed := _TIMED_FAULT_PATTERN.fullmatch(part.strip()))]
     if whole is None or len(found) < len(parts):
         raise SettingError(f"{text!r:.80} is not a run such as '3: kill n1 at 2 for 5s'")
     faults = (TimedFault(FaultSpec.parse(one[1]), int(one[2]), float(one[3])) for one in found)

@@ -72,7 +72,7 @@ class Injector:
             raise SettingError("under_faults runs already; give all the work to one call of it")
         self._is_running = True
         try:
-            if early := self._begin_due():
+            if early := self._begin_due_faults():
                 await self._control.noticed()
             results = await self._await_work(work, early)
             await self._control.recovered()
@@ -107,11 +107,11 @@ class Injector:
 
     def _on_sent(self, request: SeenRequest) -> None:
         self.work.append(request)
-        if begun := self._begin_due():
+        if begun := self._begin_due_faults():
             self._end_later(begun)
             self._follow()
 
-    def _begin_due(self) -> list[tuple[TimedFault, Span]]:
+    def _begin_due_faults(self) -> list[tuple[TimedFault, Span]]:
         due = [fault for fault in self._pending_faults if fault.at <= len(self.work)]
         self._pending_faults = [fault for fault in self._pending_faults if fault not in due]
         return [(fault, self._control.begin(fault.spec)) for fault in due]

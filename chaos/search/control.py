@@ -35,10 +35,10 @@ class SimulatedFaultControl:
         self.spans: list[Span] = []
         self.recoveries: list[tuple[float, int]] = []
         self._world = world
-        self._breaker = FaultApplier(world)
+        self._fault_applier = FaultApplier(world)
         self._held: dict[object, AsyncExitStack] = {}
         self._lock = asyncio.Lock()
-        self._delivered = 0
+        self._delivered_hint_count = 0
 
     def begin(self, spec: FaultSpec) -> Span:
         """Add a fault to `faults`, under the key `id(span)`. Raises `SettingError` if invalid."""
@@ -58,7 +58,7 @@ class SimulatedFaultControl:
             for key, plan in wanted.items():
                 if key not in self._held:
                     self._held[key] = AsyncExitStack()
-                    await self._held[key].enter_async_context(self._breaker.broken(plan))
+                    await self._held[key].enter_async_context(self._fault_applier.broken(plan))
             for key in [key for key in self._held if key not in wanted]:
                 await self._held.pop(key).aclose()
 
@@ -99,8 +99,8 @@ class SimulatedFaultControl:
                 )
             await asyncio.sleep(_LOOK_S)
         delivered = sum(node.stores.hints.counts.delivered for node in world.running())
-        self.recoveries.append((world.loop.time(), delivered - self._delivered))
-        self._delivered = delivered
+        self.recoveries.append((world.loop.time(), delivered - self._delivered_hint_count))
+        self._delivered_hint_count = delivered
 
     async def _until(self, condition: Callable[[], bool], otherwise: str) -> None:
         try:

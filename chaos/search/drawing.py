@@ -5,16 +5,16 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
 from chaos.model.verbs import FaultSpec, Group
-from chaos.search.cases import DURATIONS_S, Case, TimedFault
+from chaos.search.cases import FAULT_DURATIONS_S, Case, TimedFault
 from chaos.simulation.requests import SeenRequest
 
 _EARLY_FAULT_FRACTION: Final = 0.2
-_BRIEF_SHARE: Final = 0.15
+_BRIEF_FAULT_FRACTION: Final = 0.15
 """The fraction of faults that last only for the next few requests; the others outlast timeouts and
 failure detection. For `lose-replies` it is the fraction of long faults."""
 
 _LONG_S: Final = (2.0, 2.0, 3.0, 5.0, 5.0, 8.0, 15.0)
-_SPLIT_S: Final = (5.0, 5.0, 8.0)
+_LONG_SPLIT_DURATIONS_S: Final = (5.0, 5.0, 8.0)
 """The durations to draw from for a long split. None is short, because both sides make progress only
 after the nodes have noticed the split."""
 
@@ -117,12 +117,16 @@ def draw(
         at = rng.choice(writes or range(len(work)))
         spec = aimed(_TargetRequest(rng, nodes, asked, work[at].node, work[at].primaries or nodes))
         is_spent = sum(fault.lasts_s for fault in faults) >= _TOTAL_FAULT_S_MAX
-        if is_spent or rng.random() < (1 - _BRIEF_SHARE if is_of_reply else _BRIEF_SHARE):
+        if is_spent or rng.random() < (
+            1 - _BRIEF_FAULT_FRACTION if is_of_reply else _BRIEF_FAULT_FRACTION
+        ):
             last = work[min(at + rng.randint(0, 2), len(work) - 1)]
             needed_s = (last.ended_s or last.sent_s) - work[at].sent_s
-            lasts_s = next((one for one in DURATIONS_S if one > needed_s), DURATIONS_S[-1])
+            lasts_s = next(
+                (one for one in FAULT_DURATIONS_S if one > needed_s), FAULT_DURATIONS_S[-1]
+            )
         else:
-            lasts_s = rng.choice(_SPLIT_S if verb == "split" else _LONG_S)
+            lasts_s = rng.choice(_LONG_SPLIT_DURATIONS_S if verb == "split" else _LONG_S)
         is_before = not is_of_reply and rng.random() < _EARLY_FAULT_FRACTION
         faults.append(TimedFault(spec, 0 if is_before else at + 1, lasts_s))
     return Case(seed, tuple(sorted(faults, key=lambda fault: fault.at)))

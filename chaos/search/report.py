@@ -12,7 +12,7 @@ from dynamo.core.reports.wording import list_nodes, pluralize
 
 _WIDTH: Final = 96
 _AFFECTED_ROWS_PER_END: Final = 5
-_ALL_SHOWN_MAX: Final = 14
+_UNABRIDGED_REQUESTS_MAX: Final = 14
 _KEYS_MAX: Final = 3
 
 WHY_RUNS_DIFFER: Final = (
@@ -157,10 +157,10 @@ def _request_rows(run: Run) -> Iterator[_Row]:
     requests = run.requests
     met = [at for at, one in enumerate(requests) if any(span.meets(one) for span in run.spans)]
     shown = {*met[:_AFFECTED_ROWS_PER_END], *met[-_AFFECTED_ROWS_PER_END:], len(requests) - 1}
-    if met and len(requests) > _ALL_SHOWN_MAX:
+    if met and len(requests) > _UNABRIDGED_REQUESTS_MAX:
         shown |= {met[0] - 1, met[-1] + 1, met[-1] + 2}
     else:
-        shown |= {*range(len(requests) - _ALL_SHOWN_MAX, len(requests))}
+        shown |= {*range(len(requests) - _UNABRIDGED_REQUESTS_MAX, len(requests))}
     numbers = iter(enumerate(run.work, 1))
     number, numbered = next(numbers, (0, None))
     hidden: list[SeenRequest] = []

@@ -41,7 +41,7 @@ _LIBRARIES: Final = (
     sysconfig.get_path("stdlib"),
     "<",
 )
-_ESCAPES: Final = {
+_UNSIMULATED_CALLS: Final = {
     "threading.Thread.start": "a thread",
     "socket.getaddrinfo": "a blocking socket",
     "socket.connect": "a blocking socket",
@@ -80,7 +80,7 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
         return await _run_in(world, test, case, timeout_s)
 
     try:
-        with _nodes_silent():
+        with _node_logs_silenced():
             run = simulate(main, limit_s=timeout_s + _TIMEOUT_MARGIN_S)
     except (Escaped, SimulationStuck) as error:
         if escapes := loops[0].seal.escapes:
@@ -192,13 +192,13 @@ def _why_not_simulated(escape: Escaped) -> str:
     inside = takewhile(lambda frame: frame.name != simulate.__name__, reversed(escape.stack))
     who = next(iter(_application_lines(inside)), "the test")
     return (
-        f"{who} needs {_ESCAPES.get(escape.what, escape.what)}, which the simulation does not have;"
-        " use the fixture dynamo_cluster, whose nodes are real processes."
+        f"{who} needs {_UNSIMULATED_CALLS.get(escape.what, escape.what)}, which the simulation does"
+        " not have; use the fixture dynamo_cluster, whose nodes are real processes."
     )
 
 
 @contextmanager
-def _nodes_silent() -> Iterator[None]:
+def _node_logs_silenced() -> Iterator[None]:
     """Silence the nodes' warnings about each fault, which would bury the application's logs."""
     log = logging.getLogger("dynamo")
     level = log.level

@@ -7,7 +7,7 @@ from typing import Final
 
 from chaos.errors import SettingError
 from chaos.model.verbs import VERBS
-from chaos.search.cases import DURATIONS_S, Case, Run
+from chaos.search.cases import FAULT_DURATIONS_S, Case, Run
 from chaos.search.drawing import draw
 from chaos.search.shrinking import shrink
 
@@ -26,7 +26,7 @@ class SearchSettings:
     Attributes:
         faults: the kinds of fault to draw from.
         timeout_s: the virtual time that a run may take.
-        keeps_going: continue after a failure, to count all failing seeds.
+        continues_after_failure: continue after a failure, to count all failing seeds.
     """
 
     seeds: int = 20
@@ -34,7 +34,7 @@ class SearchSettings:
     faults: Sequence[str] = tuple(VERBS)
     timeout_s: float = 600.0
     first_seed: int = 0
-    keeps_going: bool = False
+    continues_after_failure: bool = False
 
     @property
     def node_names(self) -> list[str]:
@@ -78,14 +78,14 @@ class Search:
     def __init__(self, run: Callable[[Case, float], Run], settings: SearchSettings) -> None:
         """`run` runs the test once, given a case and a timeout in virtual seconds."""
         self.tally = Tally()
-        self._run_within = run
+        self._run_with_timeout = run
         self._settings = settings
         self._calm: Run | None = None
 
     def calm(self, seed: int) -> Run:
         """The fault-free baseline run for this seed. Seeds with the same `Case.world` share it."""
         if self._calm is None or self._calm.case.world != Case(seed).world:
-            self._calm = self._run_within(Case(seed), self._settings.timeout_s)
+            self._calm = self._run_with_timeout(Case(seed), self._settings.timeout_s)
         return self._calm
 
     def run(self, case: Case) -> Run:
@@ -93,7 +93,7 @@ class Search:
         calm, timeout_s = self.calm(case.seed), self._settings.timeout_s
         if case.faults:
             timeout_s = min(timeout_s, 3 * (calm.ended_s - calm.began_s) + _FAULTS_EXTRA_TIME_S)
-        return self._run_within(case, math.ceil(timeout_s))
+        return self._run_with_timeout(case, math.ceil(timeout_s))
 
     def first_failure(self) -> Run | None:
         """Run the test with each seed's faults. Returns the first failing run, or None."""
@@ -102,7 +102,7 @@ class Search:
             calm = self.calm(seed := settings.first_seed + tried)
             if calm.error:
                 return first or calm
-            _require_work(calm)
+            _require_requests_under_faults(calm)
             run = self.run(draw(seed, calm.work, settings.node_names, settings.faults))
             if run.error:
                 first = first or run
@@ -113,7 +113,7 @@ class Search:
             else:
                 tally.missed += 1
             is_done = tally.passed + len(tally.failed) == settings.seeds
-            if is_done or (first and not settings.keeps_going):
+            if is_done or (first and not settings.continues_after_failure):
                 return first
         if first:
             return first
@@ -138,7 +138,7 @@ class Search:
         throughout = False
         if case.faults:
             calm = self.calm(case.seed)
-            lasts_s = 2 * (calm.ended_s - calm.began_s + DURATIONS_S[-1])
+            lasts_s = 2 * (calm.ended_s - calm.began_s + FAULT_DURATIONS_S[-1])
             faults = tuple(replace(fault, at=0, lasts_s=lasts_s) for fault in case.faults)
             if fails_alike(whole := replace(case, faults=faults)):
                 ended_s = runs[whole].work_intervals_s[-1][1]
@@ -153,7 +153,7 @@ class Search:
         )
 
 
-def _require_work(calm: Run) -> None:
+def _require_requests_under_faults(calm: Run) -> None:
     if not calm.work_intervals_s:
         raise SettingError(
             "the test never awaits dynamo_simulation.under_faults(...), so no fault can be drawn;"

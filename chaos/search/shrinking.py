@@ -6,7 +6,7 @@ from dataclasses import replace
 from itertools import combinations
 
 from chaos.model.verbs import FaultSpec
-from chaos.search.cases import DURATIONS_S, Case, TimedFault
+from chaos.search.cases import FAULT_DURATIONS_S, Case, TimedFault
 
 Faults = tuple[TimedFault, ...]
 
@@ -27,7 +27,7 @@ def shrink(case: Case, fails: Callable[[Case], bool]) -> Case:
     for index in range(len(faults)):
         shorter = [
             _with(faults, index, replace(faults[index], lasts_s=lasts_s))
-            for lasts_s in DURATIONS_S
+            for lasts_s in FAULT_DURATIONS_S
             if lasts_s < faults[index].lasts_s
         ]
         faults = [*shorter, faults][bisect_left(shorter, True, key=holds)]
@@ -43,17 +43,17 @@ def _with_fewer_faults(faults: Faults) -> Iterator[Faults]:
     # first request.
     for fault in faults:
         for at in dict.fromkeys((*(one.at for one in faults), 0)):
-            yield (replace(fault, at=at, lasts_s=DURATIONS_S[-1]),)
+            yield (replace(fault, at=at, lasts_s=FAULT_DURATIONS_S[-1]),)
     yield from combinations(faults, len(faults) - 1)
 
 
 def _with_fewer_nodes(faults: Faults) -> Iterator[Faults]:
     for index, fault in enumerate(faults):
-        for spec in _smaller(fault.spec):
+        for spec in _smaller_faults(fault.spec):
             yield _with(faults, index, replace(fault, spec=spec))
 
 
-def _smaller(spec: FaultSpec) -> Iterator[FaultSpec]:
+def _smaller_faults(spec: FaultSpec) -> Iterator[FaultSpec]:
     for index, group in enumerate(spec.groups[: 1 if spec.verb == "split" else None]):
         for node in group if len(group) > 1 else ():
             groups = list(spec.groups)

@@ -23,7 +23,7 @@ from chaos.simulation.world import EPOCH_MS, World
 _UPTIME_S: Final = 1000.0
 """The initial value of the simulated monotonic clocks. Not 0, which code often uses for "never"."""
 
-_in_force = threading.local()
+_current_simulation = threading.local()
 
 
 def _replacement(
@@ -36,22 +36,24 @@ def _replacement(
     """
 
     def stand_in(*args: object) -> object:
-        return simulated(*args) if hasattr(_in_force, "loop") else original(*args)
+        return simulated(*args) if hasattr(_current_simulation, "loop") else original(*args)
 
     return stand_in
 
 
 def _now_s() -> float:
-    return float(_UPTIME_S + _in_force.loop.time())
+    return float(_UPTIME_S + _current_simulation.loop.time())
 
 
 _CLOCKS: Final = ("monotonic", "perf_counter", "process_time")
-_SIMULATED: Final[dict[Any, Callable[..., object]]] = {
+_SIMULATED_FUNCTIONS: Final[dict[Any, Callable[..., object]]] = {
     **{getattr(time, name): _now_s for name in _CLOCKS},
     **{getattr(time, f"{name}_ns"): lambda: int(_now_s() * 1e9) for name in _CLOCKS},
-    os.urandom: lambda size: _in_force.rng.randbytes(size),
+    os.urandom: lambda size: _current_simulation.rng.randbytes(size),
 }
-_REPLACEMENTS: Final = {id(real): _replacement(real, ours) for real, ours in _SIMULATED.items()}
+_REPLACEMENTS: Final = {
+    id(real): _replacement(real, ours) for real, ours in _SIMULATED_FUNCTIONS.items()
+}
 
 # (owner, name, value) of the functions to install where `seal.py` has put guards that raise. For
 # `random` these are the original functions, since the simulation seeds their shared generator.
@@ -60,13 +62,13 @@ _UNGUARDED_FUNCTIONS: Final[list[tuple[object, str, object]]] = [
     *((random, name, getattr(random, name)) for name in random.__all__),
     *(
         (time, real.__name__, _REPLACEMENTS[id(real)])
-        for real in _SIMULATED
+        for real in _SIMULATED_FUNCTIONS
         if real is not os.urandom
     ),
     (os, "urandom", _REPLACEMENTS[id(os.urandom)]),
     (random, "_urandom", _REPLACEMENTS[id(os.urandom)]),
 ]
-_SEED: Final = random.Random.seed
+_ORIGINAL_SEED_METHOD: Final = random.Random.seed
 
 _TEST_RUNNERS: Final = ("_pytest", "pytest", "xdist", "execnet")
 
@@ -87,19 +89,19 @@ def replaced(owner: object, name: str, value: object) -> Iterator[None]:
 
 
 @contextmanager
-def ambient(world: World) -> Iterator[None]:
+def simulated_time_and_randomness(world: World) -> Iterator[None]:
     """Inside the block, this thread's clocks and randomness come from the simulation `world`."""
     rng = world.rng("application")
 
     def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:  # noqa: ANN401
-        _SEED(generator, rng.getrandbits(64) if a is None else a, version)
+        _ORIGINAL_SEED_METHOD(generator, rng.getrandbits(64) if a is None else a, version)
 
     with ExitStack() as undo:
         for owner, name, value in (*_UNGUARDED_FUNCTIONS, *_imported_by_name(len(sys.modules))):
             undo.enter_context(replaced(owner, name, value))
         undo.enter_context(replaced(random.Random, "seed", seed))
-        undo.enter_context(replaced(_in_force, "loop", world.loop))
-        undo.enter_context(replaced(_in_force, "rng", rng))
+        undo.enter_context(replaced(_current_simulation, "loop", world.loop))
+        undo.enter_context(replaced(_current_simulation, "rng", rng))
         undo.callback(random.setstate, random.getstate())
         random.seed(rng.getrandbits(64))
         wall = undo.enter_context(time_machine.travel(0, tick=False))

@@ -23,7 +23,7 @@ from weakref import WeakKeyDictionary
 import aiohttp.connector
 from aiohttp.resolver import ThreadedResolver
 
-from chaos.simulation.ambient import ambient, replaced
+from chaos.simulation.ambient import replaced, simulated_time_and_randomness
 from chaos.simulation.connection import End, Host, Tap
 from chaos.simulation.process import Process, process_in
 from chaos.simulation.sockets import SimulatedServer, SocketInfo
@@ -38,7 +38,7 @@ CLIENT: Final = "client"
 _LOOPBACK: Final = "127.0.0.1"
 _LOCAL_HOST_NAMES: Final = frozenset({_LOOPBACK, "localhost", "::1", "0.0.0.0", "::", "", None})
 _SOCKET_IO: Final = ("connect", "connect_ex", "accept", "sendto")
-_NEW_SOCKET: Final = socket.socket.__init__
+_ORIGINAL_SOCKET_INIT: Final = socket.socket.__init__
 
 _host_name: ContextVar[str] = ContextVar("host", default=CLIENT)
 
@@ -176,7 +176,7 @@ class Application:
         def bind(sock: socket.socket, address: tuple[Any, ...]) -> None:
             self._addresses[sock] = Address(_LOOPBACK, self._free_port(address[1]))
 
-        yield socket.socket, "__init__", _NEW_SOCKET
+        yield socket.socket, "__init__", _ORIGINAL_SOCKET_INIT
         yield socket.socket, "bind", bind
         yield socket.socket, "listen", lambda *_: None
         yield socket.socket, "getsockname", lambda sock: self._addresses.get(sock, (_LOOPBACK, 0))
@@ -201,7 +201,7 @@ def application(world: World) -> Iterator[Application]:
     """Inside the block, this thread uses the simulation's network, clocks and randomness."""
     app = Application(world)
     with ExitStack() as undo:
-        undo.enter_context(ambient(world))
+        undo.enter_context(simulated_time_and_randomness(world))
         for owner, name, value in app.replacements():
             undo.enter_context(replaced(owner, name, value))
         yield app

@@ -38,7 +38,7 @@ _KEY_PATH: Final = re.compile(
     r"(?:/types/([^/]+))?/buckets/([^/]+)/(?:keys|datatypes|counters)/([^/]+)"
 )
 _HANDSHAKE_COMMANDS: Final = frozenset({b"hello", b"auth", b"client", b"select"})
-_UNLIMITED: Final = CommandLimits(sys.maxsize, sys.maxsize, sys.maxsize)
+_NO_COMMAND_LIMITS: Final = CommandLimits(sys.maxsize, sys.maxsize, sys.maxsize)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -159,7 +159,7 @@ class _HttpTap(_Tap):
         super().__init__(log, node, beside)
         self._requests = httptools.HttpRequestParser(_Message(self._on_request))
         self._answers = httptools.HttpResponseParser(_Message(self._on_answer))
-        self._is_head = False
+        self._is_head_request = False
 
     def sent(self, data: bytes) -> None:
         with suppress(httptools.HttpParserError, httptools.HttpParserUpgrade):
@@ -169,13 +169,13 @@ class _HttpTap(_Tap):
         with suppress(httptools.HttpParserError, httptools.HttpParserUpgrade):
             self._answers.feed_data(data)
         # A response to HEAD has a Content-Length but no body, so the parser would wait for ever.
-        if self._is_head and self._waiting and data.endswith(b"\n"):
+        if self._is_head_request and self._waiting and data.endswith(b"\n"):
             self._on_answer(b"", b"")
             self._answers = httptools.HttpResponseParser(_Message(self._on_answer))
 
     def _on_request(self, url: bytes, body: bytes) -> None:
         method = self._requests.get_method().decode()
-        self._is_head = method == "HEAD"
+        self._is_head_request = method == "HEAD"
         path, _, query = url.decode("latin-1").partition("?")
         if not path.startswith(DATA_PATHS):
             self._waiting.append(None)
@@ -206,7 +206,7 @@ class _RedisTap(_Tap):
     def sent(self, data: bytes) -> None:
         self._commands.feed(data)
         with suppress(MalformedCommand):
-            while words := self._commands.take(_UNLIMITED):
+            while words := self._commands.take(_NO_COMMAND_LIMITS):
                 self._on_command(words)
 
     def _on_command(self, words: list[bytes]) -> None:

@@ -124,7 +124,7 @@ class _MultiKeyRun(Generic[_T]):
         # Lanes whose next request must wait to push or publish, by that request's index.
         self._waiting_lanes: dict[int, list[int]] = {}
         self._deadline_s = self._loop.time() + timeout_s
-        self._reserved_s = max(timeout_s, 0) * _RESERVED_FRACTION
+        self._no_new_writes_s = max(timeout_s, 0) * _RESERVED_FRACTION
         self._work_budget = WorkBudget()
         self._slow_read_slots = asyncio.Semaphore(_SLOW_READS_AT_ONCE_MAX)
         lanes: dict[Hashable, list[int]] = {}
@@ -170,7 +170,7 @@ class _MultiKeyRun(Generic[_T]):
 
     def _begin(self, lane: list[int]) -> None:
         at, left_s = lane[-1], self._deadline_s - self._loop.time()
-        if left_s <= (0 if self._is_read(at) else self._reserved_s):
+        if left_s <= (0 if self._is_read(at) else self._no_new_writes_s):
             raise DeadlineExceeded(definite=True)
         work = self._work(at, left_s)
         if isinstance(work, KeyRequest):

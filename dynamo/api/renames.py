@@ -55,12 +55,15 @@ class Rename:
         node = self._node
         try:
             if old == new:
-                _found_in(*await self._apply(old, LOOK))
-            elif old[:2] in node.modes.ordered and node.view.level >= Feature.ORDERED_RENAME.level:
+                _require_found(*await self._apply(old, LOOK))
+            elif (
+                old[:2] in node.modes.ordered
+                and node.view.level >= Feature.RENAME_CHECKS_SOURCE.level
+            ):
                 await self._run_ordered(old, new, holder=node.ctx.rng.getrandbits(62))
             else:
                 [seen] = await self._apply(old, Look(EVERY_MEMBER))
-                await self._apply(new, Restore(_content_in(seen)))
+                await self._apply(new, Restore(_content_to_copy(seen)))
                 self._copy_version = 0
                 await self._apply(old, Delete())
         except DynamoError as error:
@@ -77,9 +80,9 @@ class Rename:
                 # A FLUSHDB has run, and the read may be from before or after it: read again.
                 encoded = generations.encode(old)
                 continue
-            found, release = _found_in(seen), Hold(version.number, holder)
+            found, release = _require_found(seen), Hold(version.number, holder)
             try:
-                await self._copy(new, _content_in(seen), encoded)
+                await self._copy(new, _content_to_copy(seen), encoded)
             except DynamoError:
                 with suppress(DynamoError):
                     await self._apply(old, release)
@@ -112,14 +115,14 @@ class Rename:
         return done
 
 
-def _found_in(seen: Outcome) -> Content:
+def _require_found(seen: Outcome) -> Content:
     if (found := seen.found) is None:
         raise NotPresent("no such key")
     return found
 
 
-def _content_in(seen: Outcome) -> Content:
-    found, selected = _found_in(seen), seen.answer_to(EVERY_MEMBER)
+def _content_to_copy(seen: Outcome) -> Content:
+    found, selected = _require_found(seen), seen.answer_to(EVERY_MEMBER)
     if found.kind is Kind.OBJECT:
         raise BadRequest("the key holds a plain object, which cannot be renamed")
     if selected is not None and selected.is_too_large:

@@ -58,7 +58,7 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
         return
     console, reports = plain_console(), {node: reports[node] for node in _in_order(reports)}
     is_small = len(nodes) <= _COLUMNS_MAX
-    console.print(_opinion_table(nodes, reports) if is_small else _sides(reports))
+    console.print(_opinion_table(nodes, reports) if is_small else _opinion_summary(reports))
     if (changes := _changes(nodes if is_small else [], reports, last)).row_count:
         console.print()
         console.print(changes)
@@ -69,7 +69,7 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
 
 async def _ask(urls: Sequence[str]) -> _Reports:
     """The gossip reports of the nodes at `urls`, and of all nodes that they can reach."""
-    answers = await asyncio.gather(*map(_own_report, urls))
+    answers = await asyncio.gather(*map(_report_of_node, urls))
     asked = {url: one for url, one in zip(urls, answers, strict=True) if isinstance(one, Gossip)}
     if not asked:
         raise next(one for one in answers if isinstance(one, DynamoError))
@@ -85,7 +85,7 @@ async def _ask(urls: Sequence[str]) -> _Reports:
     return reports
 
 
-async def _own_report(url: str) -> Gossip | DynamoError:
+async def _report_of_node(url: str) -> Gossip | DynamoError:
     """One node's gossip report. Nodes before release 0.5.0 report only which members are up."""
     async with Client([url], timeout_s=ANSWER_S_MAX, **credentials()) as client:
         try:
@@ -120,7 +120,7 @@ def _opinion_text(belief: Belief, now_ms: int) -> str:
     return f"{belief.opinion} {duration((now_ms - belief.since_ms) / 1000)}"
 
 
-def _sides(reports: _Reports) -> str:
+def _opinion_summary(reports: _Reports) -> str:
     """Who sees whom as up, as text: a line for each group of nodes with the same opinions."""
     sides: dict[str, list[NodeId]] = {}
     for node, report in reports.items():
@@ -145,9 +145,11 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
         # A node has the change too if its digest equals that of a node which lists the change.
         digests = {reports[node].digest for node in by_node}
         cells = {node: "known" for node, one in reports.items() if one.digest in digests}
-        cells[origin] = "first" + _source_text(first)
+        cells[origin] = "first" + _learned_from_text(first)
         for node, one in later:
-            cells[node] = _delay_text(one.learned_at_ms - first.learned_at_ms) + _source_text(one)
+            cells[node] = _delay_text(one.learned_at_ms - first.learned_at_ms) + _learned_from_text(
+                one
+            )
         told = {
             node
             for node, one in reports.items()
@@ -175,7 +177,7 @@ def _delay_text(delay_ms: int) -> str:
     return f"+{delay_ms} ms" if delay_ms < 2000 else f"+{duration(delay_ms / 1000)}"
 
 
-def _source_text(change: LearnedChange) -> str:
+def _learned_from_text(change: LearnedChange) -> str:
     return f" via {change.learned_from}" if change.learned_from else ""
 
 

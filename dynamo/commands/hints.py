@@ -56,10 +56,12 @@ async def _ask(urls: Sequence[str]) -> _HintsByNode:
         each = parse_report(await asked.each("hints"), _HintsByNode)
     # The nodes of a local cluster can be asked directly, also across a split.
     silent = [url for node, url in local_peers(urls).items() if node in each and not each[node]]
-    return each | {one.node: one for one in await asyncio.gather(*map(_own_hints, silent)) if one}
+    return each | {
+        one.node: one for one in await asyncio.gather(*map(_hints_of_node, silent)) if one
+    }
 
 
-async def _own_hints(url: str) -> Hints | None:
+async def _hints_of_node(url: str) -> Hints | None:
     with suppress(DynamoError):
         async with Client([url], timeout_s=PING_S_MAX, **credentials()) as client:
             return parse_report(await client.hints(), Hints)

@@ -2,8 +2,8 @@
 
     compressed body   a frame that states its content size | zeros | u32 bytes saved
 
-The zeros are padding, which keeps a body from shrinking more than `RATIO_MAX` times. So pages,
-batches and messages, which are limited by their stored size, stay limited when they are decoded.
+The zeros are padding, which keeps a body from shrinking more than `COMPRESSION_RATIO_MAX` times.
+So pages, batches and messages, which are limited by their stored size, stay limited when decoded.
 """
 
 from typing import Final
@@ -21,7 +21,7 @@ BODY_BYTES_MAX: Final = 2**18
 Larger bodies are only copied, in steps.
 """
 
-RATIO_MAX: Final = 16
+COMPRESSION_RATIO_MAX: Final = 16
 SAVINGS_FIELD_BYTES: Final = 4
 
 # The fastest Zstandard level with entropy coding. It skips random bytes at 1 GB/s or more.
@@ -30,7 +30,7 @@ _ZSTD_LEVEL: Final = 1
 
 def compressed(body: bytes) -> bytes | None:
     """Compress a body within the size bounds above. Returns None unless that saves a quarter."""
-    frame = zstandard.compress(body, _ZSTD_LEVEL).ljust(len(body) // RATIO_MAX, b"\0")
+    frame = zstandard.compress(body, _ZSTD_LEVEL).ljust(len(body) // COMPRESSION_RATIO_MAX, b"\0")
     saved = len(body) - len(frame) - SAVINGS_FIELD_BYTES
     return frame + saved.to_bytes(SAVINGS_FIELD_BYTES) if 4 * saved >= len(body) else None
 
@@ -42,7 +42,7 @@ def decompressed(stored: bytes) -> bytes:
         CodecError: not a compressed body.
     """
     size_bytes = len(stored) + int.from_bytes(stored[-SAVINGS_FIELD_BYTES:])
-    if not len(stored) < size_bytes <= min(BODY_BYTES_MAX, RATIO_MAX * len(stored)):
+    if not len(stored) < size_bytes <= min(BODY_BYTES_MAX, COMPRESSION_RATIO_MAX * len(stored)):
         raise CodecError(f"a compressed body of {len(stored)} bytes claims {size_bytes}")
     try:
         if zstandard.frame_content_size(stored) != size_bytes:

@@ -37,11 +37,11 @@ class Feature(enum.Enum):
     COMPRESSION = 5, "a compressed value"
     GROUPED_UPDATES = 5, "an update of several commands"
     LARGE_COLLECTION_HINTS = 5, "a hint of a large collection"
-    ORDERED_FLUSH = 5, "a flush that repeats no ordered update"
-    ORDERED_RENAME = 5, "a RENAME that deletes only what it has copied"
-    SHORT_RECORDS = 5, "a record in a short form"
+    FLUSH_WITHOUT_REPLAY = 5, "a flush that repeats no ordered update"
+    RENAME_CHECKS_SOURCE = 5, "a RENAME that deletes only what it has copied"
+    COMPACT_RECORDS = 5, "a record in a short form"
     UNVERIFIED_KEYS = 5, "a stored list of replaced records"
-    ORDERED_RESTORES = 5, "a restore in the order of its key"
+    LINEARIZABLE_RESTORES = 5, "a restore in the order of its key"
 
     def __init__(self, level: int, title: str) -> None:
         self.level = level

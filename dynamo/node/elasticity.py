@@ -95,7 +95,7 @@ class Elasticity:
         streaming = RangeStreamer(ctx, view, stores.objects, puller, budget)
         copier = PartitionCopier(ctx, view, stores, send, puller, streaming, budget, fetch_promises)
         refiller = Refiller(ctx, view, stores, copier, meter)
-        puller.on_chunks.append(refiller.note_chunks)
+        puller.on_chunks.append(refiller.note_chunk_progress)
         self._pace = MoveMeter(stores.engine, ctx.clock_s)
         self.incoming_moves = IncomingMoves(view, copier, self._pace)
         self.decommissioner = Decommissioner(ctx, view, stores, send, replica)

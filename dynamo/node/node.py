@@ -194,7 +194,7 @@ class Node(Assembly):
             await self.time.compare()
             # Wait for the peers to connect back. Until then they would send this node no messages,
             # and would take over its Paxos terms without asking it.
-            await self._until(self.links.is_dialled_back, CONNECT_BACK_WAIT_S_MAX)
+            await self._until(self.links.have_peers_connected_back, CONNECT_BACK_WAIT_S_MAX)
             self._serves = not self.is_withdrawn
             log.info("joined", extra={"members": len(self.view.ring.nodes)})
         except Exception as error:

@@ -33,7 +33,7 @@ class ErrorStats:
 
     def __init__(self) -> None:
         self.by_code = Counter(dict.fromkeys(("ERR", *_CODES_WITH_METRIC), 0))
-        self._logged: set[tuple[str, str]] = set()
+        self._logged_refusals: set[tuple[str, str]] = set()
 
     def metrics(self) -> Sequence[Metric]:
         """A counter of all error replies, and one for each code that an operator can act on."""
@@ -54,10 +54,10 @@ class ErrorStats:
         text = reply[1:300].decode(errors="replace").rstrip()
         code = found[0] if (found := _CODE.match(text)) else "ERR"
         self.by_code[code if code in self.by_code or len(self.by_code) < CODES_MAX else "ERR"] += 1
-        if code not in _REFUSALS or len(self._logged) >= LOGGED_REFUSALS_MAX:
+        if code not in _REFUSALS or len(self._logged_refusals) >= LOGGED_REFUSALS_MAX:
             return
-        if (kind := (command, _REASON_PREFIX.findall(text)[0])) not in self._logged:
-            self._logged.add(kind)
+        if (kind := (command, _REASON_PREFIX.findall(text)[0])) not in self._logged_refusals:
+            self._logged_refusals.add(kind)
             reason = text.partition(", with args")[0]  # arguments may be secret
             fields = {"command": command, "client": client, "reason": reason}
             log.warning("a Redis command is refused", extra=fields)

@@ -69,7 +69,7 @@ class CommitQueue:
         self._bytes_written = 0
         self._bytes_max = bytes_max
         self._next_group: list[QueuedCommit] = []
-        self._waits_since_s = self._last_commit_duration_s = 0.0
+        self._commit_started_at_s = self._last_commit_duration_s = 0.0
 
     def __bool__(self) -> bool:
         return bool(self._next_group)
@@ -89,7 +89,7 @@ class CommitQueue:
         """How long the last commit took, or the pending one if longer (`Engine.commit_delay_s`)."""
         if not self.queued_bytes:
             return self._last_commit_duration_s
-        return max(self._clock_s() - self._waits_since_s, self._last_commit_duration_s)
+        return max(self._clock_s() - self._commit_started_at_s, self._last_commit_duration_s)
 
     def add(self, batch: Batch, on_commit: OnCommit) -> None:
         """Gather a commit for the next group.
@@ -107,7 +107,7 @@ class CommitQueue:
                 f"{self.queued_bytes} bytes wait for the disk, the most is {self._bytes_max}"
             )
         if not self.queued_bytes:
-            self._waits_since_s = self._clock_s()
+            self._commit_started_at_s = self._clock_s()
         self.queued_bytes += size
         self._next_group.append(QueuedCommit(batch, on_commit, size))
 
@@ -127,7 +127,10 @@ class CommitQueue:
         self._groups += None in errors
         if group:
             now_s = self._clock_s()
-            self._last_commit_duration_s, self._waits_since_s = now_s - self._waits_since_s, now_s
+            self._last_commit_duration_s, self._commit_started_at_s = (
+                now_s - self._commit_started_at_s,
+                now_s,
+            )
         for commit, error in zip(group, errors, strict=True):
             self.queued_bytes -= commit.size
             if error is None:

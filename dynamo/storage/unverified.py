@@ -26,16 +26,16 @@ class UnverifiedKeys:
     Attributes:
         keys: each encoded key, with a number that rises whenever a lost record of it is replaced.
         added: an event that is set at each such replacement.
-        may_store: whether the cluster's feature level allows storing this list on disk.
+        may_persist: whether the cluster's feature level allows storing this list on disk.
     """
 
     def __init__(self, engine: Engine, is_lost: Callable[[bytes], bool]) -> None:
         self._engine = engine
         self._is_lost = is_lost
         rows = engine.scan(Table.META, _PREFIX, after_prefix(_PREFIX), sys.maxsize)
-        self.keys = {key: 0 for row, key in rows if row == _row_of(key)}
+        self.keys = {key: 0 for row, key in rows if row == _meta_row_key(key)}
         self.added = asyncio.Event()
-        self.may_store: Callable[[], bool] = lambda: True
+        self.may_persist: Callable[[], bool] = lambda: True
 
     def remove(self, key: bytes) -> None:
         """Mark a key as verified. If the commit fails, it is verified again after a restart.
@@ -43,14 +43,14 @@ class UnverifiedKeys:
         Raises:
             Overloaded: too much waits for the disk.
         """
-        self._engine.commit([DeleteRow(Table.META, _row_of(key))], lambda _error: None)
+        self._engine.commit([DeleteRow(Table.META, _meta_row_key(key))], lambda _error: None)
         del self.keys[key]
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
         """Add to the list, in the same batch, the keys whose lost records these changes replace."""
         keys = [change.key for change in changes if change.after and self._is_lost(change.key)]
-        if keys and self.may_store():
-            batch += [PutRow(Table.META, _row_of(key), key) for key in keys]
+        if keys and self.may_persist():
+            batch += [PutRow(Table.META, _meta_row_key(key), key) for key in keys]
         return partial(self._add, keys)
 
     def _add(self, keys: Sequence[bytes]) -> None:
@@ -59,5 +59,5 @@ class UnverifiedKeys:
             self.added.set()
 
 
-def _row_of(key: bytes) -> bytes:
+def _meta_row_key(key: bytes) -> bytes:
     return _PREFIX + sha256(key).digest()

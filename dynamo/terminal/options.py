@@ -28,7 +28,7 @@ URL_DEFAULT = "http://127.0.0.1:8098"
 
 STANDARD_OUTPUT = Path("-")
 
-_START_A_CLUSTER = "`dynamo demo` or `dynamo up` starts a local cluster."
+_START_CLUSTER_ADVICE = "`dynamo demo` or `dynamo up` starts a local cluster."
 
 # Keys of `Context.meta`.
 _ARGUMENTS_META_KEY = "dynamo.arguments"
@@ -116,13 +116,13 @@ def connection_advice(error: str) -> list[str]:
         advice = ["If that node is down, ask another with --node URL."]
         if len(clusters := running_clusters()) > 1:
             advice.append(f"Or change into one of {', '.join(map(str, clusters))}, which run.")
-        return advice if clusters else [*advice, _START_A_CLUSTER]
+        return advice if clusters else [*advice, _START_CLUSTER_ADVICE]
     if named := re.match(r"cannot connect to http://(n\d+):? ", error):
         if names := dict.fromkeys(name for one in running_clusters() for name in node_urls(one)):
             return [f"{named[1]} is not a local node. Those are {', '.join(names)}."]
         return [
             f"No local cluster runs in this directory, so {named[1]} was taken for a host.",
-            f"Change to where you started it. {_START_A_CLUSTER}",
+            f"Change to where you started it. {_START_CLUSTER_ADVICE}",
         ]
     return []
 

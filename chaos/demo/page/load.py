@@ -55,14 +55,14 @@ class Load:
         self._n, self._r, self._w = N, 2, 2
         self._is_paused = False
         self._wanted = asyncio.Event()
-        self._wanted_until_s = 0.0
+        self._run_until_s = 0.0
         self._placements: dict[str, Placement] = {}
         self._placements_epoch: int | None = None
         self._scored_conditions: object = None
 
     def keep_running(self) -> None:
         """Keep the load running for another `LINGER_S`. Called whenever a browser polls."""
-        self._wanted_until_s = time.monotonic() + LINGER_S
+        self._run_until_s = time.monotonic() + LINGER_S
         self._wanted.set()
 
     async def change(self, asked: LoadChange) -> None:
@@ -107,7 +107,7 @@ class Load:
         async with asyncio.TaskGroup() as requests:
             for turn in itertools.count():
                 await asyncio.sleep(len(_KINDS) / REQUESTS_PER_S)
-                while self._is_paused or time.monotonic() > self._wanted_until_s:
+                while self._is_paused or time.monotonic() > self._run_until_s:
                     self._wanted.clear()
                     await self._wanted.wait()
                 with suppress(DynamoError):

@@ -28,12 +28,12 @@ _FOLDERS: Final = {
 }
 _TYPES: Final = {"js": "text/javascript", "css": "text/css"}
 _HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
-_POLICY: Final = (
+_CONTENT_SECURITY_POLICY: Final = (
     "default-src 'none'; script-src 'nonce-NONCE'; style-src 'nonce-NONCE'; connect-src 'self';"
     " img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none';"
     " require-trusted-types-for 'script'; trusted-types 'none'"
 )
-_NEWS_BUCKET: Final = "demo-news"
+_GOSSIP_DEMO_BUCKET: Final = "demo-news"
 
 
 def add_page(app: web.Application, cluster: ClusterControl) -> None:
@@ -53,7 +53,7 @@ def add_page(app: web.Application, cluster: ClusterControl) -> None:
     )
 
 
-class _News(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _GossipDemoRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     node: str
 
 
@@ -65,7 +65,7 @@ class _Page:
         self._watch = Watch(cluster)
         self._load = Load(cluster, self._watch)
         self._last: Answer | None = None
-        self._last_verb: tuple[str, str] | None = None
+        self._last_command: tuple[str, str] | None = None
 
     async def running(self, app: web.Application) -> AsyncIterator[None]:
         load = asyncio.create_task(self._load.run())
@@ -110,11 +110,11 @@ class _Page:
 
     async def start_gossip_demo(self, request: web.Request) -> web.Response:
         """Change a bucket property that has no effect, so that the page can show gossip at work."""
-        node = msgspec.json.decode(await request.read(), type=_News).node
+        node = msgspec.json.decode(await request.read(), type=_GossipDemoRequest).node
         news = time.time_ns() // 10**6 % 10**6
-        bucket = (await self._watch.client(node)).bucket(_NEWS_BUCKET)
+        bucket = (await self._watch.client(node)).bucket(_GOSSIP_DEMO_BUCKET)
         await bucket.set_properties({"news": news}, allow_unknown=True)
-        command = f"dynamo bucket update {_NEWS_BUCKET} '{{\"news\":{news}}}' --node {node}"
+        command = f"dynamo bucket update {_GOSSIP_DEMO_BUCKET} '{{\"news\":{news}}}' --node {node}"
         return self._answered(Answer(command, f"{node} has made a change, which gossip spreads."))
 
     async def change_load(self, request: web.Request) -> web.Response:
@@ -123,8 +123,8 @@ class _Page:
 
     def _note_last_command(self) -> None:
         history = self._cluster.history
-        if history and history[-1] is not self._last_verb:
-            self._last_verb, self._last = history[-1], Answer(*history[-1])
+        if history and history[-1] is not self._last_command:
+            self._last_command, self._last = history[-1], Answer(*history[-1])
 
     def _answered(self, answer: Answer) -> web.Response:
         # Note any new `dynamo demo` command first, or the next poll would show it in place of this
@@ -143,7 +143,8 @@ async def _index(request: web.Request) -> web.Response:
     return web.Response(
         text=(_STATIC / "index.html").read_text("utf-8").replace("NONCE", nonce),
         content_type="text/html",
-        headers=_HEADERS | {"Content-Security-Policy": _POLICY.replace("NONCE", nonce)},
+        headers=_HEADERS
+        | {"Content-Security-Policy": _CONTENT_SECURITY_POLICY.replace("NONCE", nonce)},
     )
 
 

@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-PLOTTED_S: Final = 60
+PLOT_WINDOW_S: Final = 60
 WRITES_KEPT: Final = 32
 
 
@@ -79,7 +79,7 @@ class Score:
     def add(self, node: str, sent_s: float, result: Result) -> None:
         counts = {name: int(count) for name, count in result._asdict().items()}
         self._seconds.setdefault(int(sent_s), defaultdict(Counter))[node].update(counts)
-        if len(self._seconds) > PLOTTED_S + 1:
+        if len(self._seconds) > PLOT_WINDOW_S + 1:
             del self._seconds[min(self._seconds)]
         if sent_s >= self._since_s:
             self._totals[node].update(counts)
@@ -89,8 +89,8 @@ class Score:
         return _sum(self._totals, side)
 
     def seconds(self, side: Iterable[str], now_s: float) -> list[Counter[str]]:
-        """The summed results at these nodes for each of the last `PLOTTED_S` seconds, in order."""
-        plotted = range(int(now_s) - PLOTTED_S, int(now_s))
+        """The summed results at these nodes for each second of `PLOT_WINDOW_S`, in order."""
+        plotted = range(int(now_s) - PLOT_WINDOW_S, int(now_s))
         return [_sum(self._seconds.get(second, {}), side) for second in plotted]
 
 

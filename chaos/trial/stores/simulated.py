@@ -37,7 +37,9 @@ from dynamo.settings import Settings
 
 _NO_LOCK_FILE: Final = -1
 
-_AT_ONCE: Final = [toxic(stream, 0) for toxic in (timeout, reset_peer) for stream in Stream]
+_IMMEDIATE_TOXICS: Final = [
+    toxic(stream, 0) for toxic in (timeout, reset_peer) for stream in Stream
+]
 """The toxics that the simulation supports besides latency: `timeout` and `reset_peer` with 0 ms."""
 
 
@@ -57,7 +59,9 @@ def _missing_feature_for(fault: FaultPlan) -> str:
         case Disturbed():
             toxics = (toxic for toxics in fault.toxics.values() for toxic in toxics)
             others = (one for one in toxics if one.kind is not ToxicKind.LATENCY)
-            return next((f"the toxic {one.kind}" for one in others if one not in _AT_ONCE), "")
+            return next(
+                (f"the toxic {one.kind}" for one in others if one not in _IMMEDIATE_TOXICS), ""
+            )
         case Killed(power_cut=False, moment=Moment.ANY | Moment.ACKNOWLEDGEMENT):
             return ""
         case Cut() | Paused() | ClockOff() | Idle():

@@ -32,7 +32,7 @@ class SimulatedMesh:
         self._world = world
         self._ports = {name: port for port, name in enumerate(clients, start=_FIRST_PORT)}
         self._faults = FaultApplier(world)
-        self._in_force: dict[str, AsyncExitStack] = {}
+        self._active_faults: dict[str, AsyncExitStack] = {}
         self._clock_s = clock_s
 
     def forwarding(self, to_ports: Mapping[str, int]) -> AbstractContextManager[None]:
@@ -63,15 +63,15 @@ class SimulatedMesh:
         return await self._begin(name, Disturbed(kind=name, toxics=toxics, said=name))
 
     async def heal(self, name: str) -> Edge:
-        await self._in_force.pop(name).aclose()
+        await self._active_faults.pop(name).aclose()
         return self._now()
 
     async def link_bytes(self) -> dict[str, int]:
         return {}
 
     async def _begin(self, name: str, fault: Cut | Disturbed) -> Edge:
-        self._in_force[name] = AsyncExitStack()
-        await self._in_force[name].enter_async_context(self._faults.broken(fault))
+        self._active_faults[name] = AsyncExitStack()
+        await self._active_faults[name].enter_async_context(self._faults.broken(fault))
         return self._now()
 
     def _now(self) -> Edge:

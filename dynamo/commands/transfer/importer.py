@@ -154,7 +154,9 @@ class Importer:
         # These keys already exist. An earlier attempt of this import may have written them, so
         # compare their values.
         for key, found in with_retries(self._get, refused, self._retry_s):
-            is_equal = not isinstance(found, DynamoError) and _is_equal(page[key].siblings, found)
+            is_equal = not isinstance(found, DynamoError) and _has_same_values(
+                page[key].siblings, found
+            )
             outcomes[key] = ImportOutcome.EQUAL if is_equal else ImportOutcome.KEPT
         deletes = [one for one in deletes if isinstance(outcomes[one[0]], ImportOutcome)]
         for (key, _), error in with_retries(self._delete, deletes, self._retry_s):
@@ -201,7 +203,7 @@ class Importer:
             return ImportOutcome.NEW
         if self._replaces:
             return ImportOutcome.REPLACED if len(found.siblings) == 1 else ImportOutcome.RESOLVED
-        return ImportOutcome.EQUAL if _is_equal(siblings, found) else ImportOutcome.KEPT
+        return ImportOutcome.EQUAL if _has_same_values(siblings, found) else ImportOutcome.KEPT
 
 
 def pages_of(entries: Iterable[ImportEntry]) -> Iterator[dict[bytes, ImportEntry]]:
@@ -225,7 +227,7 @@ def pages_of(entries: Iterable[ImportEntry]) -> Iterator[dict[bytes, ImportEntry
     yield page
 
 
-def _is_equal(siblings: Sequence[ImportedValue], found: Found) -> bool:
+def _has_same_values(siblings: Sequence[ImportedValue], found: Found) -> bool:
     return _bodies(found.siblings) == _bodies(map(_as_read, siblings))
 
 

@@ -66,10 +66,10 @@ NOT_CONSISTENT = "there is no strong consistency here"
 
 _SET_AT_CREATION = ("write_once", "consistent")
 
-_OWN_FLAGS = ("compression", "linearizable_reads")
+_NON_RIAK_FLAGS = ("compression", "linearizable_reads")
 
 _NAMES_WITHOUT_CHECK = frozenset(
-    {"backend", "claimant", "datatype", "eviction", *_OWN_FLAGS, *ALLOWED}
+    {"backend", "claimant", "datatype", "eviction", *_NON_RIAK_FLAGS, *ALLOWED}
 )
 """Properties that are not validated when loaded, since earlier releases stored any value.
 
@@ -80,7 +80,7 @@ _NAMES_WITHOUT_CHECK = frozenset(
 def own_errors(given: Mapping[str, object]) -> dict[str, str]:
     """Validate the properties that Riak lacks, when they are set. Returns errors by property."""
     errors = lifetime_errors(given) | eviction_errors(given)
-    for name in _OWN_FLAGS:
+    for name in _NON_RIAK_FLAGS:
         if not isinstance(given.get(name, False), bool):
             errors[name] = "must be true or false"
     return errors
@@ -319,7 +319,7 @@ _ALLOWED_VALUES: Mapping[str, str] = {
     **dict.fromkeys(QUORUMS_FROM_0, 'a whole number from 0, "one", "quorum" or "all"'),
     **ALLOWED,
     "eviction": ALLOWED_EVICTION,
-    **dict.fromkeys(_OWN_FLAGS, "true or false"),
+    **dict.fromkeys(_NON_RIAK_FLAGS, "true or false"),
     "n_val": f"a whole number from 1 to {N_MAX}",
     "sync_on_write": '"backend", "one" or "all"',
     "hll_precision": "a whole number from 4 to 16",

@@ -35,12 +35,12 @@ class LoadBudget:
         self.steps_max = steps + scale * STEPS_MAX
         self._bytes_max = int(scale * BYTES_MAX)
         self._size_bytes = 0
-        self._charged: set[ChunkId] = set()
+        self._counted_chunks: set[ChunkId] = set()
 
     def charge(self, chunk_id: ChunkId, size_bytes: int) -> None:
         """Count a chunk's bytes, unless already counted. Raises `BadRequest` above the limit."""
-        if chunk_id not in self._charged:
-            self._charged.add(chunk_id)
+        if chunk_id not in self._counted_chunks:
+            self._counted_chunks.add(chunk_id)
             self._size_bytes += size_bytes
         if self._size_bytes > self._bytes_max:
             raise BadRequest(

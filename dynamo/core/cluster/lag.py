@@ -44,7 +44,7 @@ class LagDetector:
     def __init__(self) -> None:
         self.is_lagging = False
         self._slow_checks = 0
-        self._behind_at_s = -math.inf
+        self._last_slow_at_s = -math.inf
         self._probation_s = PROBATION_S_MIN
 
     def check(self, delay_s: float, peers_s: Sequence[float | None], now_s: float) -> None:
@@ -55,14 +55,17 @@ class LagDetector:
         self._slow_checks = self._slow_checks + 1 if delay_s > DELAY_S_MAX else 0
         unknown_s = 0.0 if self.is_lagging else math.inf
         usual_s = median_low([delay_s, *(unknown_s if one is None else one for one in peers_s)])
-        limit_s, kept_up_s = max(DELAY_S_MAX, DELAY_RATIO_MAX * usual_s), now_s - self._behind_at_s
+        limit_s, kept_up_s = (
+            max(DELAY_S_MAX, DELAY_RATIO_MAX * usual_s),
+            now_s - self._last_slow_at_s,
+        )
         if self.is_lagging:
             # Recovery needs half the limit, so that a delay near the limit does not flap.
             if delay_s > limit_s / 2:
-                self._behind_at_s = now_s
+                self._last_slow_at_s = now_s
             elif kept_up_s >= self._probation_s:
                 self.is_lagging = False
         elif delay_s > limit_s and self._slow_checks >= SLOW_CHECKS_MIN:
             doubled_s = min(2 * self._probation_s, PROBATION_S_MAX)
             self._probation_s = doubled_s if kept_up_s < RELAPSE_S_MAX else PROBATION_S_MIN
-            self.is_lagging, self._behind_at_s = True, now_s
+            self.is_lagging, self._last_slow_at_s = True, now_s

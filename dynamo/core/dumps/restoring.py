@@ -248,7 +248,7 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
     return Siblings({**replaced.entries, actor: (len(values), values)})
 
 
-def plain_with_new_dots(encoded: bytes) -> bytes:
+def reissue_plain_value(encoded: bytes) -> bytes:
     """`_with_new_dots` for one plain value whose key the cluster does not hold."""
     seen, value = split_single_value(encoded)
     return with_first_value(seen, _new_actor(encoded, seen), unstamped(value))

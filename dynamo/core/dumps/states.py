@@ -20,7 +20,7 @@ from dynamo.core.datatypes.join import values_of
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.versions import level_of, to_version
 from dynamo.core.dumps.counts import KEY_ITEMS_MAX, check_entries, check_items, check_join
-from dynamo.core.dumps.restoring import Outcome, plain_with_new_dots, restored
+from dynamo.core.dumps.restoring import Outcome, reissue_plain_value, restored
 from dynamo.core.features import Feature
 from dynamo.core.ids import TAG_START, check_encoded_key
 from dynamo.core.quorum import Conflicts
@@ -72,7 +72,7 @@ class DumpedState(NamedTuple):
                 return "restored", self.encoded
             if held == self.encoded:
                 return "kept", held
-            if is_own and held in (b"", reissued := plain_with_new_dots(self.encoded)):
+            if is_own and held in (b"", reissued := reissue_plain_value(self.encoded)):
                 return "kept" if held else "restored", reissued
         dumped = decode_siblings(self.encoded)
         outcome, state = restored(

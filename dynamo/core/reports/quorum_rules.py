@@ -19,7 +19,7 @@ from dynamo.core.reports.wording import list_nodes
 
 _Quorum = ReadQuorum | WriteQuorum
 
-_Failing = dict[tuple[str, Quorums], bool]
+_FailingRequests = dict[tuple[str, Quorums], bool]
 """For each failing kind of request ("reads" or "writes", and quorums): whether all keys fail."""
 
 _STAND_IN_STATES: Final = ("joining", "receiving", "member")
@@ -148,8 +148,8 @@ class QuorumOutlook:
             "writes": self._supplies_without(lost | seen.full, set()),
         }
         failing = self._failing_requests(failures=0)
-        self.now, self.working = self._failing_text(failing), self._working_text(failing)
-        self.after_a_failure = self._failing_text(self._failing_requests(failures=1))
+        self.now, self.working = self._describe_failing(failing), self._describe_working(failing)
+        self.after_a_failure = self._describe_failing(self._failing_requests(failures=1))
 
     def _supplies_without(
         self, lost: set[NodeId], refilling: set[NodeId]
@@ -163,9 +163,9 @@ class QuorumOutlook:
             for n, sets in situation.replica_sets.items()
         }
 
-    def _failing_requests(self, *, failures: int) -> _Failing:
+    def _failing_requests(self, *, failures: int) -> _FailingRequests:
         by_quorums = self._evidence.situation.quorums
-        is_total: _Failing = {}
+        is_total: _FailingRequests = {}
         for quorums in by_quorums:
             both: dict[str, _Quorum] = {"reads": quorums.read, "writes": quorums.write}
             for kind, quorum in both.items():
@@ -181,7 +181,7 @@ class QuorumOutlook:
                     is_total[kind, quorums] = too_few or not (failures or any(met))
         return is_total
 
-    def _working_text(self, is_total: _Failing) -> str:
+    def _describe_working(self, is_total: _FailingRequests) -> str:
         by_quorums, hit = self._evidence.situation.quorums, {quorums for _, quorums in is_total}
         if names := [name for quorums in by_quorums.keys() - hit for name in by_quorums[quorums]]:
             return f"reads and writes in {list_nodes(names, 'types and buckets')}"
@@ -189,7 +189,7 @@ class QuorumOutlook:
             return min(kinds)
         return "" if sum(is_total.values()) == 2 * len(hit) else "some requests"
 
-    def _failing_text(self, is_total: _Failing) -> str:
+    def _describe_failing(self, is_total: _FailingRequests) -> str:
         by_quorums = self._evidence.situation.quorums
         if not is_total:
             return ""

@@ -54,7 +54,7 @@ _HINTS_WAITED: Final[Answers] = {
     ),
 }
 
-_CLOCKS: Final[Answers] = {
+_CLOCKS_RESPONSES: Final[Answers] = {
     **report_responses("KeyClocks"),
     "200": answer("What the read saw.", json_of("KeyClocks"), ("Vary", *OF_OBJECT)),
     "400": response_ref("BadRead"),
@@ -177,7 +177,7 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
         lambda on: partial(on.objects.run_handler, on.admin.clocks, takes_ttl=False),
         f"readClocks{form}",
         "Read a key with its dots and vector clock, by the names of nodes.",
-        {**_CLOCKS, **unknown},
+        {**_CLOCKS_RESPONSES, **unknown},
         (*READING, *ANY_OBJECT),
         needs=(Permission.GET,),
     )

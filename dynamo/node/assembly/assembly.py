@@ -14,7 +14,7 @@ from dynamo.node.assembly.foundation import Foundation
 from dynamo.node.assembly.maintenance import Maintenance
 from dynamo.node.context import NodeContext
 from dynamo.node.elasticity import Elasticity
-from dynamo.node.extensions.chunks.ahead_of_moves import ChunksAheadOfMoves
+from dynamo.node.extensions.chunks.ahead_of_moves import ChunkPrecopier
 from dynamo.node.extensions.chunks.answers import ChunkAnswers
 from dynamo.node.extensions.chunks.dumps import DumpedChunks
 from dynamo.node.extensions.collections.forests import KeyForests
@@ -162,7 +162,7 @@ class Assembly(Foundation, ABC):
             self._is_serving,
             self._versions,
         )
-        self._chunks_ahead = ChunksAheadOfMoves(ctx, view, stores.objects, self.chunks)
+        self._chunk_precopier = ChunkPrecopier(ctx, view, stores.objects, self.chunks)
         self.elasticity = Elasticity(
             ctx,
             view,
@@ -174,7 +174,7 @@ class Assembly(Foundation, ABC):
             self.maintenance.puller,
             self.maintenance.orphans,
             fetch_promises=self.terms.acceptor.fetch,
-            chunk_progress=self._chunks_ahead.progress,
+            chunk_progress=self._chunk_precopier.progress,
             on_founding=self.upgrade.found,
             planner=planner,
         )
@@ -310,7 +310,7 @@ class Assembly(Foundation, ABC):
             self.links,
             self._senders.epochs,
             *self.elasticity.parts,
-            self._chunks_ahead,
+            self._chunk_precopier,
             self.upgrade,
             self._session_search,
             self.forwarded,
@@ -327,7 +327,7 @@ class Assembly(Foundation, ABC):
             QueryAnswers(view, time, stores),
             self.bucket_types,
             self.redis_addresses,
-            self._lag,
+            self._lag_monitor,
             *self.broker.parts,
             *self.maintenance.parts,
             *self.regions.parts,

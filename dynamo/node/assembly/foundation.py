@@ -189,6 +189,8 @@ class Foundation:
             ctx, view, self._facts, links.peers, links.gossip, publisher
         )
         self.user_publisher = UserPublisher(view, send, publisher)
-        self._lag = LagMonitor(ctx, view, self.stores.engine, links.heartbeats, links.peers.send)
+        self._lag_monitor = LagMonitor(
+            ctx, view, self.stores.engine, links.heartbeats, links.peers.send
+        )
         self.removal = Removal(view, links.peers, publisher, self.gate)
         self.redis_addresses = RedisAddresses(ctx, view, send)

@@ -34,7 +34,7 @@ from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.node.sync.divergence import DivergenceChecker
 from dynamo.node.sync.orphans import Orphans
 from dynamo.node.sync.state_puller import StatePuller
-from dynamo.node.sync.verifier import Verifier
+from dynamo.node.sync.verifier import LostKeyVerifier
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired import ExpiredKeyCollector
@@ -149,7 +149,7 @@ class Maintenance:
             tree_answers,
             tombstone_answers,
             self.puller,
-            Verifier(view, stores.objects.unverified, self.puller, is_serving),
+            LostKeyVerifier(view, stores.objects.unverified, self.puller, is_serving),
             self.orphans,
             self.expired,
             SpaceReclaimer(ctx, stores, is_serving, hint_expiry, victims, replacing),

@@ -88,7 +88,7 @@ class Heartbeats(Part):
         checks_left = CHECKS_PER_INTERVAL
         while checks_left:
             self.check()
-            checks = 1 if self._is_suspicion_near() else checks_left
+            checks = 1 if self._may_suspect_peer_soon() else checks_left
             checks_left -= checks
             pause_s = checks * self._interval_s / CHECKS_PER_INTERVAL
             began_s = self._clock_s()
@@ -98,7 +98,7 @@ class Heartbeats(Part):
                 log.warning("this node was paused", extra={"for_s": round(overslept_s, 2)})
                 self._detector.paused(overslept_s)
 
-    def _is_suspicion_near(self) -> bool:
+    def _may_suspect_peer_soon(self) -> bool:
         """Whether a peer would become suspected if it stayed silent for this interval and the next.
 
         The second interval allows for a pause of this node that is too short to be noticed.

@@ -45,7 +45,7 @@ class Dispatch:
         self._witnesses = witnesses
         self._fetcher = objects.fetcher
         self._space = objects.space
-        self._to_peer = to_peer
+        self._send_to_peer = to_peer
         self._handlers = handlers
         self._loop = asyncio.get_running_loop()
 
@@ -58,7 +58,7 @@ class Dispatch:
             self._loop.call_soon(on_reply, node, witnesses.refusal())
             return
         if not is_mine:
-            self._to_peer(node, request, timeout_s, on_reply)
+            self._send_to_peer(node, request, timeout_s, on_reply)
             return
         asked = IncomingCall(node, self._loop.time() + timeout_s, partial(on_reply, node))
         if self._space.is_near and waits_for_space(self._space, request, asked, self._fetch_own):

@@ -176,7 +176,7 @@ class Links(Part):
         """
         await self.server.start(self._config.rpc_address)
 
-    def is_dialled_back(self) -> bool:
+    def have_peers_connected_back(self) -> bool:
         """Whether every reachable peer has also connected back and sent this node a request."""
         return self._view.reachable - {self._view.me} <= self.server.callers
 
@@ -225,7 +225,7 @@ class Links(Part):
 
     def _on_connected(self, node: NodeId) -> None:
         self.heartbeats.on_connected(node)
-        # Send a heartbeat at once: a starting peer waits for a first request (`is_dialled_back`).
+        # Send a heartbeat at once: a starting peer waits for a first request from this node.
         self.peers.send(node, Heartbeat(), HANDSHAKE_S_MAX, lambda _node, _reply: None)
 
     def _on_outcome(self, node: NodeId, ok: bool) -> None:

@@ -29,7 +29,10 @@ def retry_flushed(generations: Generations, ending: Iterable[AnyKeyRequest]) -> 
             request.on_done
             and request.forwarded is None
             and not generations.is_current(request.encoded)
-            and (not isinstance(request, WriteRequest) or request.steps.may_repeat(request))
+            and (
+                not isinstance(request, WriteRequest)
+                or request.steps.may_retry_after_flush(request)
+            )
         ):
             request.on_done = partial(_retry, generations, request.on_done)
 

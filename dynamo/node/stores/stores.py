@@ -71,7 +71,7 @@ class Stores(Part):
         owner = f"{ctx.cluster.name}/{view.me}"
         self.objects = ObjectStore(engine, partition_of, ctx.rng, companions, owner)
         self.objects.is_flushed = view.generations.is_flushed
-        self.objects.unverified.may_store = lambda: view.level >= Feature.UNVERIFIED_KEYS.level
+        self.objects.unverified.may_persist = lambda: view.level >= Feature.UNVERIFIED_KEYS.level
         view.on_change.append(self._apply_feature_level)
         self.hints = HintStore(
             engine,
@@ -88,7 +88,7 @@ class Stores(Part):
         )
 
     def _apply_feature_level(self, _fact: Fact) -> None:
-        if self._view.level >= Feature.SHORT_RECORDS.level:
+        if self._view.level >= Feature.COMPACT_RECORDS.level:
             self.objects.shortened = (_REDIS_KEY_PREFIX,)
 
     def metrics(self) -> Sequence[Metric]:

@@ -76,7 +76,7 @@ class Refiller(Part):
             ),
         ]
 
-    def note_chunks(self) -> None:
+    def note_chunk_progress(self) -> None:
         """Note that a page of chunks has arrived, which is progress if a refill is running."""
         if self._partitions:
             self._inflow.note()

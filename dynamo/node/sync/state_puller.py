@@ -41,7 +41,7 @@ PAUSE_S_MAX: Final = 10.0
 _States = list[tuple[bytes, bytes]]
 """Encoded keys with their states."""
 
-MergeChunked = Callable[[NodeId, _States, float, Pace], Awaitable[None]]
+FetchChunksAndMerge = Callable[[NodeId, _States, float, Pace], Awaitable[None]]
 """Fetches the chunks of states, then merges them. Arguments: peer, states, arrival time, pace."""
 
 
@@ -56,7 +56,7 @@ class StatePuller(Part):
     """
 
     def __init__(
-        self, ctx: NodeContext, objects: ObjectStore, send: Send, merge_chunked: MergeChunked
+        self, ctx: NodeContext, objects: ObjectStore, send: Send, merge_chunked: FetchChunksAndMerge
     ) -> None:
         self.page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max)
         self.pulled_bytes = 0
@@ -65,7 +65,7 @@ class StatePuller(Part):
         self._objects = objects
         self._send = send
         self._call_timeout_s = ctx.config.replica_timeout_s
-        self._merge_chunked = merge_chunked
+        self._fetch_chunks_and_merge = merge_chunked
 
     def handlers(self) -> Handlers:
         return {ReadStates: self._on_read}
@@ -166,7 +166,7 @@ class StatePuller(Part):
         self._send(peer, request, self._call_timeout_s, on_reply)
         answer = checked(await ended)
         for reply, arrived_s in refused:
-            await self._merge_chunked(peer, states_in(reply), arrived_s, pace)
+            await self._fetch_chunks_and_merge(peer, states_in(reply), arrived_s, pace)
         return answer
 
 

@@ -20,7 +20,7 @@ from dynamo.storage.unverified import UnverifiedKeys
 RETRY_S: Final = 0.5
 
 
-class Verifier(Part):
+class LostKeyVerifier(Part):
     """Re-fetches keys whose local record was lost, so that this replica counts for reads again."""
 
     def __init__(

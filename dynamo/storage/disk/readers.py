@@ -42,7 +42,7 @@ class ReaderThreads:
         self._loop = asyncio.get_running_loop()
         self._threads = ThreadPoolExecutor(THREADS, "read")
         self._reads = 0
-        self._cold_until_s = self._quiet_from_s = -math.inf
+        self._cold_until_s = self._slow_sampling_from_s = -math.inf
         self._timer = self._loop.call_later(_SAMPLE_S, self._sample_page_faults, _major_faults())
 
     def _sample_page_faults(self, faults_before: int) -> None:
@@ -50,9 +50,11 @@ class ReaderThreads:
         if faults - faults_before >= _FAULTS_MIN:
             self._cold_until_s = now_s + _COLD_S
         if faults > faults_before:
-            self._quiet_from_s = now_s + _COLD_S
+            self._slow_sampling_from_s = now_s + _COLD_S
         self._set_cold(now_s < self._cold_until_s)
-        sample_s = _SAMPLE_S if now_s < self._quiet_from_s else until_tick_s(_QUIET_SAMPLE_S)
+        sample_s = (
+            _SAMPLE_S if now_s < self._slow_sampling_from_s else until_tick_s(_QUIET_SAMPLE_S)
+        )
         self._timer = self._loop.call_later(sample_s, self._sample_page_faults, faults)
 
     def run(self, read: Callable[[], _T], on_done: Callable[[_T | None], None]) -> None:

@@ -5,7 +5,7 @@ import shlex
 import pytest
 
 from chaos.demo.page.key import SHOWN_CHARACTERS_MAX, KeyRequest, text_of
-from chaos.demo.page.score import PLOTTED_S, WRITES_KEPT, Result, Score, Writes
+from chaos.demo.page.score import PLOT_WINDOW_S, WRITES_KEPT, Result, Score, Writes
 
 REFUSED = Result(refused=True, predicted=True, reads=False, stale=False)
 
@@ -56,10 +56,10 @@ def test_a_request_from_before_a_restart_is_plotted_but_not_in_the_totals():
 
 def test_only_the_plotted_seconds_are_kept():
     score = Score()
-    for second in range(3 * PLOTTED_S + 1):
+    for second in range(3 * PLOT_WINDOW_S + 1):
         score.add("n1", second, REFUSED)
-    assert all(score.seconds(["n1"], 3 * PLOTTED_S))
-    assert not any(score.seconds(["n1"], 2 * PLOTTED_S))
+    assert all(score.seconds(["n1"], 3 * PLOT_WINDOW_S))
+    assert not any(score.seconds(["n1"], 2 * PLOT_WINDOW_S))
 
 
 @pytest.mark.parametrize(

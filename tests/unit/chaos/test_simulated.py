@@ -43,7 +43,7 @@ def simulated(plan, directory, *expectations):
     order = Order(
         experiment=Made(), seed=1, cuts=(), command="", directory=directory, wiring=Wiring()
     )
-    simulating.require_possible(order)
+    simulating.require_simulable(order)
     recording = simulating.run(order, Silent())
     rules = judge(order.experiment, recording).findings.rules
     return recording.trials[0], {r.rule: r.said for r in rules if r.verdict is not Verdict.PASS}

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from chaos.model.values import incompressible
 from dynamo.core import codec
 from dynamo.core.codec import decode_value, encode_siblings, encode_value, uncompressed_bytes
-from dynamo.core.compression import BODY_BYTES_MAX, BODY_BYTES_MIN, RATIO_MAX
+from dynamo.core.compression import BODY_BYTES_MAX, BODY_BYTES_MIN, COMPRESSION_RATIO_MAX
 from dynamo.core.conflicts import apply_policy
 from dynamo.core.dumps.states import checked_states
 from dynamo.core.ids import Key, encode_key
@@ -49,7 +49,9 @@ def with_body(frame, size_bytes):
 def test_every_reader_sees_in_a_compressed_value_what_it_sees_in_the_plain_one(value):
     plain, small = encode_value(value), encode_value(value, compress=True)
     assert decode_value(small) == decode_value(memoryview(small)) == value
-    assert len(small) <= uncompressed_bytes(small) == len(plain) <= RATIO_MAX * len(small)
+    assert (
+        len(small) <= uncompressed_bytes(small) == len(plain) <= COMPRESSION_RATIO_MAX * len(small)
+    )
     for read in (codec.is_tombstone, codec.is_of_level_2, codec.split_value):
         assert read(small) == read(plain)
     for read in (codec.written_death_ms, codec.index_entries, codec.is_plain):
@@ -86,7 +88,7 @@ def test_damage_raises_only_codec_errors(at, count, noise):
     damaged = SMALL[:at] + noise + SMALL[at + count :]
     assert uncompressed_bytes(damaged) >= len(damaged)
     with contextlib.suppress(CodecError):
-        assert len(decode_value(damaged).body) <= RATIO_MAX * len(damaged)
+        assert len(decode_value(damaged).body) <= COMPRESSION_RATIO_MAX * len(damaged)
 
 
 @pytest.mark.parametrize("states_size", [True, False])

@@ -5,7 +5,7 @@ from typing import Final
 
 from dynamo.http.openapi.parts import TEXT, Json, array, schema_of, schema_ref
 
-_PRIMARIES: Final = schema_of(
+_PRIMARIES_FIELD_SCHEMA: Final = schema_of(
     "Only stand-ins answered for some keys, which may be missing. Sent only then.", {"const": 0}
 )
 
@@ -17,7 +17,10 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     "KeyTotal": {
         "type": "object",
         "description": "The number of keys in a bucket.",
-        "properties": {"count": {"type": "integer", "minimum": 0}, "primaries": _PRIMARIES},
+        "properties": {
+            "count": {"type": "integer", "minimum": 0},
+            "primaries": _PRIMARIES_FIELD_SCHEMA,
+        },
         "required": ["count"],
     },
     "KeyList": {
@@ -26,7 +29,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "properties": {
             "keys": schema_ref("Names"),
             "props": schema_ref("Properties"),
-            "primaries": _PRIMARIES,
+            "primaries": _PRIMARIES_FIELD_SCHEMA,
             "error": schema_ref("ListError"),
             "reason": schema_ref("ListReason"),
         },
@@ -37,7 +40,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "description": "Buckets of a type; an error instead if not all could be found.",
         "properties": {
             "buckets": schema_ref("Names"),
-            "primaries": _PRIMARIES,
+            "primaries": _PRIMARIES_FIELD_SCHEMA,
             "error": schema_ref("ListError"),
             "reason": schema_ref("ListReason"),
         },

@@ -69,7 +69,7 @@ class _PrecopyProgress:
     failures: int = 0
 
 
-class ChunksAheadOfMoves(Part):
+class ChunkPrecopier(Part):
     """Pre-copies chunks for each queued partition move whose first old replica is this node."""
 
     def __init__(
@@ -141,7 +141,7 @@ class ChunksAheadOfMoves(Part):
     async def _round(self, partition: int, rounds: _PrecopyProgress) -> None:
         began_s = self._clock_s()
         try:
-            for storage_key in self._collections(partition):
+            for storage_key in self._keys_with_chunks(partition):
                 if not self._is_due(partition, rounds.targets):
                     return
                 await self._send(partition, storage_key, rounds)
@@ -158,7 +158,7 @@ class ChunksAheadOfMoves(Part):
             next_s = max(SHORT_ROUND_S, STEADY_ROUND_TIME_RATIO * took_s)
             rounds.caught_up_until_s = self._clock_s() + ROUND_PAUSE_S + next_s
 
-    def _collections(self, partition: int) -> Iterator[bytes]:
+    def _keys_with_chunks(self, partition: int) -> Iterator[bytes]:
         """Yield the storage keys in a partition that have chunks, with one seek per key."""
         start: bytes | None = partition_prefix(partition)
         stop = after_prefix(partition_prefix(partition))
@@ -181,10 +181,14 @@ class ChunksAheadOfMoves(Part):
         pace = Pace.MOVE if rounds.last_s == math.inf else Pace.NONE
         for node in rounds.targets[:n]:
             state = None if node in old else self._objects.get(key)
-            if state and (roots := roots_of(state)) and self._exceeds_page(storage_key, state):
+            if (
+                state
+                and (roots := roots_of(state))
+                and self._exceeds_one_message(storage_key, state)
+            ):
                 await self._copier.supply(node, key, roots, pace=pace)
 
-    def _exceeds_page(self, storage_key: bytes, state: bytes) -> bool:
+    def _exceeds_one_message(self, storage_key: bytes, state: bytes) -> bool:
         if whole_bytes(state) > self._copier.page_bytes_max:
             return True
         prefix, most = row_prefix(storage_key), key_chunks.SLICE_CHUNKS

@@ -123,7 +123,7 @@ class ChunkedPuts:
         """Send a node the chunks of a head. Returns an error if resending the head is pointless."""
         copier = self._copier
         if not pace:
-            copier.hurry(node, key)
+            copier.lift_rate_limit(node, key)
         try:
             if not (copying_s := copier.copying_s(node, key)):
                 await copier.supply(node, key, roots_of(state), until_s, pace=pace)

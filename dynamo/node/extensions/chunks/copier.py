@@ -40,7 +40,7 @@ _T = TypeVar("_T")
 SHORT_PAGES: Final = 8
 """A copy of more pages counts as long. Catching up on a few writes takes one per trie level."""
 
-HELD_CHUNKS_MAX: Final = 128
+READ_CHUNKS_IN_MEMORY_MAX: Final = 128
 """How many of its most recently fetched chunks a read keeps in memory.
 
 The chunk cache is not enough, because large chunks evict others from it.
@@ -169,10 +169,10 @@ class ChunkCopier(Part):
         running = self._running.get((node, key))
         return 0.0 if running is None else self._clock_s() - running.began_s
 
-    def hurry(self, node: NodeId, key: bytes) -> None:
+    def lift_rate_limit(self, node: NodeId, key: bytes) -> None:
         """Lift the rate limit from the running copy of a key's chunks to `node`, if any."""
         if running := self._running.get((node, key)):
-            running.paced.hurry()
+            running.paced.lift_rate_limit()
 
     async def supply(
         self,
@@ -198,7 +198,7 @@ class ChunkCopier(Part):
                 self._tasks.spawn(self._run(node, key, running, first), "a copy of chunks")
                 self._running[node, key] = running
             elif not pace:
-                running.paced.hurry()
+                running.paced.lift_rate_limit()
             await self.finished(node, key, until_s)
             if not running.ended.is_set():
                 raise ChunksMissing(f"this large collection is being copied to {node}; try again")
@@ -235,7 +235,7 @@ class ChunkCopier(Part):
 
     async def fetch_if_quick(self, key: bytes, roots: Roots, until_s: float) -> bool:
         """As `fetch`, but returns False once a copy has run for `QUICK_S`, or has failed."""
-        self.hurry(self._view.me, key)
+        self.lift_rate_limit(self._view.me, key)
         if (left_s := QUICK_S - self.copying_s(self._view.me, key)) > 0:
             with suppress(DynamoError):
                 await self.fetch(key, roots, min(until_s, self._clock_s() + left_s))
@@ -261,7 +261,7 @@ class ChunkCopier(Part):
         """
         keep(self.store.of(key), roots, PIN_S_MIN)
         sources, misses = self.sources(key), 0
-        held = deque[tuple[ChunkId, bytes]](maxlen=HELD_CHUNKS_MAX)
+        held = deque[tuple[ChunkId, bytes]](maxlen=READ_CHUNKS_IN_MEMORY_MAX)
         while True:
             try:
                 return work()

@@ -34,7 +34,7 @@ class PacedCopy:
         self._pause_ms = 0
         self._is_source_pinned = False
 
-    def hurry(self) -> None:
+    def lift_rate_limit(self) -> None:
         """Lift the rate limit, because a client is waiting for this copy."""
         self._pace = Pace.NONE
         self._rate_limit_lifted.set()

@@ -30,14 +30,14 @@ from dynamo.storage.chunks.walks import TrieSet, TrieWalk
 _RETRY_S: Final = 0.005
 _KEPT_FACTOR: Final = 10  # a result is kept for this multiple of the time that it took
 
-HELD_BYTES_MAX: Final = 16 * 2**20
+IN_MEMORY_CHUNK_BYTES_MAX: Final = 16 * 2**20
 """The most bytes of chunks that background operations keep in memory, for all keys together.
 
 They use memory instead of the disk when the disk has less free space than this.
 """
 
 
-class _HeldChunks(ChunksInMemory):
+class _MemoryChunkOverlay(ChunksInMemory):
     """Chunks of one key in memory. Other chunks are loaded from the key's stored chunks."""
 
     def __init__(self, stored: KeyChunks) -> None:
@@ -141,7 +141,7 @@ class KeyForests(Part):
         Raises `Overloaded` if there are too many tasks.
         """
         earlier, head = self._work.get(key), self._store.of(key).newest_roots()
-        is_in_memory = self._store.engine.size.room_bytes < HELD_BYTES_MAX
+        is_in_memory = self._store.engine.size.room_bytes < IN_MEMORY_CHUNK_BYTES_MAX
         work = _LongWork(unfinished.forest, head, is_in_memory)
         if not work.forest.progress or (earlier is not None and not earlier.ended.is_set()):
             return
@@ -211,7 +211,7 @@ class KeyForests(Part):
     async def _run(self, key: bytes, work: _LongWork, unfinished: Unfinished) -> None:
         forest, began_s = unfinished.forest, self._loop.time()
         try:
-            await (self._hold_inputs if work.is_in_memory else self._spill)(key, work, forest)
+            await (self._fetch_into_memory if work.is_in_memory else self._spill)(key, work, forest)
             for _ in unfinished.slices:
                 took_s = self._loop.time() - began_s
                 work.kept_s = min(max(work.kept_s, _KEPT_FACTOR * took_s), PIN_S_MAX)
@@ -245,9 +245,9 @@ class KeyForests(Part):
         if before != roots and tuple(before) in chunks.pins:
             chunks.unpin(tuple(before))
 
-    async def _hold_inputs(self, key: bytes, work: _LongWork, forest: Forest) -> None:
+    async def _fetch_into_memory(self, key: bytes, work: _LongWork, forest: Forest) -> None:
         """Fetch into memory the chunks that background work needs and this node has not stored."""
-        forest.source = held = _HeldChunks(self._store.of(key))
+        forest.source = held = _MemoryChunkOverlay(self._store.of(key))
         work.roots = [root for root in forest.roots_in_progress() if root not in forest.made]
         walk, until_s = TrieWalk(work.roots), self._loop.time() + PIN_S_MAX
         while not walk.is_over:
@@ -257,7 +257,10 @@ class KeyForests(Part):
             await self.next_slice()
 
     def _check_memory(self) -> None:
-        if sum(one.fetched_bytes + one.made_bytes for one in self._work.values()) > HELD_BYTES_MAX:
+        if (
+            sum(one.fetched_bytes + one.made_bytes for one in self._work.values())
+            > IN_MEMORY_CHUNK_BYTES_MAX
+        ):
             raise NotReady("it is too large for a node without free space; add space")
 
     def _hand_over(self, key: bytes, forest: Forest, roots: Sequence[ChunkId]) -> None:

@@ -28,7 +28,7 @@ from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.answers import PIN_S_MIN
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.collections.forests import HELD_BYTES_MAX, KeyForests
+from dynamo.node.extensions.collections.forests import IN_MEMORY_CHUNK_BYTES_MAX, KeyForests
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
@@ -155,7 +155,7 @@ class MemberReads(Part):
         """Whether the local copy is outdated, and the disk may lack the space to update it."""
         store = self._chunks.store
         is_behind = roots_in(key_request.state) != store.of(key_request.encoded).newest_roots()
-        return is_behind and store.engine.size.room_bytes < HELD_BYTES_MAX
+        return is_behind and store.engine.size.room_bytes < IN_MEMORY_CHUNK_BYTES_MAX
 
     def _at_once(
         self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]

@@ -142,7 +142,7 @@ class DumpRestorer:
         may_compare = bool(held.state) and outcome != "kept"
         return (
             (may_race or (may_compare and any(map(roots_of, (dumped.encoded, held.state)))))
-            and self._view.level >= Feature.ORDERED_RESTORES.level
+            and self._view.level >= Feature.LINEARIZABLE_RESTORES.level
             and len(dumped.encoded) <= self._update_bytes_max
             and dumped.is_datatype
         )

@@ -27,7 +27,7 @@ from dynamo.rpc.messages.generations import GenerationHeld, RegionGeneration
 
 log = logging.getLogger(__name__)
 
-DELIVERED_AT_ONCE: Final = 64
+GENERATIONS_SENT_AT_ONCE: Final = 64
 
 AskRegion = Callable[[RegionId, RegionGeneration, float], Awaitable[GenerationHeld]]
 
@@ -144,8 +144,8 @@ class Flusher(Part):
             confirmed = 0 if is_pass else self._confirmed_numbers.get((origin, region, bucket), 0)
             if known.number > confirmed and shared and shared.origin == origin:
                 due.append((shared, known))
-        for at in range(0, len(due), DELIVERED_AT_ONCE):
-            some = due[at : at + DELIVERED_AT_ONCE]
+        for at in range(0, len(due), GENERATIONS_SENT_AT_ONCE):
+            some = due[at : at + GENERATIONS_SENT_AT_ONCE]
             await _all([self._store_in_region(region, *one) for one in some])
 
     async def answer(self, request: RegionGeneration, asked: IncomingCall) -> GenerationHeld:

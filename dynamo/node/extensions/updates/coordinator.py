@@ -98,7 +98,7 @@ class DataTypeCoordinator(Coordinator):
         self._time = time
         self._modes = modes
         self._writer = writer
-        self._updates = updates
+        self._update_steps = updates
         self._observers = observers
 
     def _encode_if_served(self, key: Key) -> bytes:
@@ -149,7 +149,7 @@ class DataTypeCoordinator(Coordinator):
             session,
             read,
             write,
-            steps=self._updates,
+            steps=self._update_steps,
             change=update,
         )
         request.mode = modes.of(key, update, read, write)
@@ -268,7 +268,7 @@ class DataTypeCoordinator(Coordinator):
                 seen, is_typed = state.seen(), True
                 existed = content_of(values_of(state), self._time.now_ms()) is not None
         elif conflicts is Conflicts.SIBLINGS and self._view.level >= Feature.DATA_TYPES.level:
-            seen = await self._puts.whole(encoded, context, write, deadline_s)
+            seen = await self._put_steps.whole(encoded, context, write, deadline_s)
         deleted = DeleteResult(existed, not (existed or has_primaries))
         update = Update((Delete(),), dict(seen) if seen else None)
         if wins:

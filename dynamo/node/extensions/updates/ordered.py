@@ -45,7 +45,7 @@ def take_ballot(terms: Terms, request: AnyUpdateRequest) -> bool:
         attempt.read_condition = terms.ballot_in(term, may_delete=may_delete)
         if operations and type(operations[0]) is Hold:
             attempt.hold = operations[0]
-        if not attempt.read_condition or (term.holds.by_key and _must_wait(request, term)):
+        if not attempt.read_condition or (term.holds.by_key and _is_locked_by_other(request, term)):
             return False
         attempt.term = term
         term.enter(request.encoded)
@@ -107,11 +107,11 @@ def _check_term(terms: Terms, request: AnyUpdateRequest, term: Term, base: bytes
         terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
     if request.mode.is_stamped and base < term.last_stamps.get(request.encoded, b""):
         term.is_over = True  # the local copy lost a write (rule 3); a new term finds it (rule 2)
-    if not terms.is_current(term) or (term.holds.by_key and _must_wait(request, term)):
+    if not terms.is_current(term) or (term.holds.by_key and _is_locked_by_other(request, term)):
         raise Outranked
 
 
-def _must_wait(request: AnyUpdateRequest, term: Term) -> bool:
+def _is_locked_by_other(request: AnyUpdateRequest, term: Term) -> bool:
     held, own = term.holds.by_key.get(request.encoded), request.attempt.hold
     return held is not None and (own is None or own.holder != held.holder)
 

@@ -29,7 +29,7 @@ class ScriptRunner:
         self._audience = audience
         self._sandbox = Sandbox()
         self._turn_steps = 0
-        self._last_ms = self._offset_us = 0
+        self._last_script_at_ms = self._offset_us = 0
 
     def compile(self, source: bytes) -> None:
         """Raise a `Failure` unless this is a script that can be run."""
@@ -45,8 +45,8 @@ class ScriptRunner:
         before, now_ms = work.steps, draft.moment.now_ms
         # Scripts that run in the same millisecond see different microsecond times, because rate
         # limiter scripts use the time as a unique entry name.
-        self._offset_us = min(self._offset_us + 1, 999) if now_ms == self._last_ms else 0
-        self._last_ms = now_ms
+        self._offset_us = min(self._offset_us + 1, 999) if now_ms == self._last_script_at_ms else 0
+        self._last_script_at_ms = now_ms
         result = run_script(self._sandbox, script, draft, work, self._audience, self._offset_us)
         self._count(work.steps - before)
         return result

@@ -232,10 +232,10 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
             settles = True
         return FallbackReason.EXPIRY if settles else None
 
-    def may_repeat(self, request: AnyUpdateRequest) -> bool:
+    def may_retry_after_flush(self, request: AnyUpdateRequest) -> bool:
         if request.members:  # a group is not retried; each of its members is
             return False
-        if not request.mode.is_stamped or self._view.level < Feature.ORDERED_FLUSH.level:
+        if not request.mode.is_stamped or self._view.level < Feature.FLUSH_WITHOUT_REPLAY.level:
             return True
         copies_flushed_key = Restore in map(type, request.change.operations)
         return getattr(request.error, "definite", False) and not copies_flushed_key
@@ -246,7 +246,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
 
     # -- 3, 4. the new state and its stamp ---------------------------------------------------------
 
-    def count_to_write_now(self, requests: Sequence[AnyUpdateRequest]) -> int:
+    def batch_size_this_iteration(self, requests: Sequence[AnyUpdateRequest]) -> int:
         if len(requests) <= LARGE_UPDATES_MAX:
             return len(requests)
         large = (at for at, request in enumerate(requests) if roots_in(request.state))

@@ -229,7 +229,7 @@ class Updater:
             compresses=compresses and self._view.level >= Feature.COMPRESSION.level,
         )
         if forest is not None:
-            minted_count = self._minted_count_for(
+            minted_count = self._dot_counter_base(
                 forest, before, (actor, minted_count, request.attempt.sends_until_s)
             )
         bytes_max = self._siblings_bytes_max
@@ -285,7 +285,7 @@ class Updater:
         if self._clock_s() + needed_s >= request.deadline_s:
             raise DeadlineExceeded("too little time was left to store the update", definite=True)
 
-    def _minted_count_for(
+    def _dot_counter_base(
         self, forest: Forest, before: Siblings, own: tuple[Actor, int, float]
     ) -> int:
         """The counter above which an update of a large collection takes its dot.

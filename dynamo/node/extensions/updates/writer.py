@@ -35,7 +35,7 @@ from dynamo.node.requests.phases import Writing
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.space import SpaceForKey
 
-_SWAPPED_BYTES_MAX: Final = 2**16
+_REPLACED_IN_PLACE_BYTES_MAX: Final = 2**16
 """If an update makes more bytes of new chunks than this, it needs space for old and new chunks.
 
 In so large an update, new chunks may be stored before the chunks that they replace are freed.
@@ -139,7 +139,7 @@ class UpdateWriter:
         size_bytes, is_removal = content_bytes(after), _is_removal(request, before, after)
         if is_removal and before.is_empty and not after.is_empty:
             size_bytes = _TOMBSTONE_BYTES
-        elif made_bytes > _SWAPPED_BYTES_MAX:
+        elif made_bytes > _REPLACED_IN_PLACE_BYTES_MAX:
             size_bytes = max(size_bytes, content_bytes(before) + made_bytes)
         self.space.check(request.encoded, request.write, spaces, size_bytes, is_removal=is_removal)
 

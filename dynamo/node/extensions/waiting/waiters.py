@@ -108,7 +108,7 @@ class Waiters(Part):
         self._loop = asyncio.get_running_loop()
         self._numbers = count()
         self._issued_tickets: dict[int, _IssuedTicket] = {}
-        self._without_majority: set[int] = set()
+        self._tickets_without_majority: set[int] = set()
         self._feeds: dict[NodeId, _TicketFeed] = {}
         self._size_bytes = 0
         self._waiting_count = 0
@@ -155,7 +155,7 @@ class Waiters(Part):
             self._waiting_count -= 1
             for ticket in tickets:
                 self._withdraw(self._issued_tickets.pop(ticket.number))
-                self._without_majority.discard(ticket.number)
+                self._tickets_without_majority.discard(ticket.number)
 
     def _wake(self, request: WakeTickets) -> Done:
         for issued in filter(None, map(self._issued_tickets.get, request.numbers)):
@@ -173,9 +173,9 @@ class Waiters(Part):
         ticket = replace(issued.ticket, key=self._view.generations.encode(issued.key))
         holders, are_majority = self._ticket_holders(issued.key, ticket.key)
         if are_majority:
-            self._without_majority.discard(ticket.number)
+            self._tickets_without_majority.discard(ticket.number)
         else:
-            self._without_majority.add(ticket.number)
+            self._tickets_without_majority.add(ticket.number)
         routed = issued._replace(ticket=ticket, holders=holders)
         self._issued_tickets[ticket.number] = routed
         if routed != issued:
@@ -224,7 +224,7 @@ class Waiters(Part):
                     self._route(self._issued_tickets[number])
                 if done % _ROUTED_AT_ONCE == 0:
                     await asyncio.sleep(0)
-        self._wake(WakeTickets(sorted(self._without_majority)))
+        self._wake(WakeTickets(sorted(self._tickets_without_majority)))
 
     # -- sending ---------------------------------------------------------------------------------
 

@@ -52,7 +52,7 @@ class _BatchedRead(Struct, eq=False):
         hedges: how many extra primaries were asked because others were slow.
         is_open: the batch may still complete this read.
         is_unanimous: all answers so far have the same clock.
-        of_all: the slow-path read of all primaries, after a fallback. Later answers go to it.
+        fallback_read: the slow-path read of all primaries, which gets all later answers.
     """
 
     request: AnyKeyRequest
@@ -66,7 +66,7 @@ class _BatchedRead(Struct, eq=False):
     hedges: int = 0
     is_open: bool = True
     is_unanimous: bool = True
-    of_all: Read | None = None
+    fallback_read: Read | None = None
 
     def account(self) -> QuorumTrace:
         """The answers so far, for a receipt. All of them have the same clock."""
@@ -170,7 +170,7 @@ class ReadBatches:
             request.primaries, request.holders = len(answers), len(answers) * key.is_unanimous
             requests.append(request)
             if isinstance(request, WriteRequest):
-                request.attempt.is_cached = key.me in answers
+                request.attempt.is_local_copy_cached = key.me in answers
             elif request.is_counted:
                 preference = key.route.preference
                 for node in dict(key.route.slots) if key.hedges else key.choice.spares:
@@ -216,7 +216,7 @@ class ReadBatches:
     def hand_over(self, key: _BatchedRead, why: FallbackReason, *, needs_object: bool) -> None:
         """Move a key to the slow path, where a `Read` of all primaries reuses its answers."""
         request, unasked = key.request, key.choice.spares[key.hedges :]
-        key.of_all = read = Read(
+        key.fallback_read = read = Read(
             self.ctx,
             self._time,
             self.senders,
@@ -319,8 +319,10 @@ class _PeerReads:
         came_s, skipped, decided = ctx.stopwatch_s(), reply.skipped, []
         batches.latencies.answered(node, came_s - self._sent_s, was_overdue=self._is_overdue)
         for at, (key, data) in enumerate(zip(self.keys, reply.data, strict=True)):
-            if key.of_all is not None:
-                key.of_all.ask(node) if at in skipped else key.of_all.on_reply(node, CopyHeld(data))
+            if key.fallback_read is not None:
+                key.fallback_read.ask(node) if at in skipped else key.fallback_read.on_reply(
+                    node, CopyHeld(data)
+                )
             elif not key.is_open:
                 continue
             elif at in skipped:
@@ -348,8 +350,8 @@ class _PeerReads:
                 self._batches.hand_over(
                     key, FallbackReason.FAILED, needs_object=self._node in key.sources
                 )
-            if key.of_all is not None:
-                key.of_all.on_reply(self._node, error)
+            if key.fallback_read is not None:
+                key.fallback_read.on_reply(self._node, error)
 
 
 def _clock_in(state: bytes) -> bytes | None:

@@ -36,7 +36,7 @@ from dynamo.node.requests.phases import QUEUED, Forwarded
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.replicas import ForwardWrite, WriteDone
 
-ToMessage = Callable[[Any, list[int], int], ForwardWrite]
+BuildForwardMessage = Callable[[Any, list[int], int], ForwardWrite]
 """Builds the message that forwards a write to its coordinator, like `WriteSteps.to_message`."""
 
 
@@ -159,7 +159,7 @@ class WriteForwarder:
         request: AnyWriteRequest,
         node: NodeId,
         epoch: int,
-        to_message: ToMessage | None = None,
+        to_message: BuildForwardMessage | None = None,
     ) -> bool:
         """Forward the write to `node`. False if it cannot be reached or does not serve."""
         ctx = self._ctx
@@ -196,7 +196,7 @@ class WriteForwarder:
         request: AnyWriteRequest,
         node: NodeId,
         epoch: int,
-        to_message: ToMessage | None = None,
+        to_message: BuildForwardMessage | None = None,
     ) -> ForwardWrite:
         """Build the message that forwards a write to `node`, and count it in the metrics."""
         me, w = self._ctx.me, request.write
