@@ -25,6 +25,7 @@ from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_SPACE_CODES
 
 _STEP_BYTES: Final = 2**20
+_IDLE_RESERVATION_BYTES_MAX: Final = 2**24
 
 _COPIES_BYTES: Final = 2**25
 """Pages that three transactions of a checkpoint replace, before LMDB reuses the first of them."""
@@ -169,6 +170,14 @@ class LmdbSpace:
             elif (code := ctypes.get_errno()) in NO_SPACE_CODES:
                 raise NoRoom(f"no room on the disk: {os.strerror(code)}")
         self._reserved_end = end
+
+    @property
+    def has_large_reservation(self) -> bool:
+        """Whether a burst of writes has left so much reserved that an idle store should free it.
+
+        A small reservation is kept, so that an occasional write need not allocate blocks.
+        """
+        return self._reserved_end - self.file_bytes > _IDLE_RESERVATION_BYTES_MAX
 
     def release(self) -> None:
         """Release the disk space reserved beyond the file's end. No transaction may be writing."""

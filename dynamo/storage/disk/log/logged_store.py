@@ -115,6 +115,8 @@ class LoggedStore:
                 with suppress(NoRoom):
                     if self._await_checkpoint(self._log, -1) and self.overlay.memtables[0].keys:
                         self._rotate(self._log)
+                    elif self.is_settled and self._store.space.has_large_reservation:
+                        self._store.space.release()
                     return
             self._close_log(self._log)
         except Exception as error:  # the next commit reports it

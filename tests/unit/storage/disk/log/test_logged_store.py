@@ -133,6 +133,19 @@ async def test_at_rest_the_log_is_written_to_lmdb(store):
     await engine.close()
 
 
+@pytest.mark.linux
+async def test_at_rest_the_space_reserved_for_a_burst_is_given_back(store):
+    def reserved_bytes():
+        found = (store / "data.mdb").stat()
+        return found.st_blocks * 512 - found.st_size
+
+    engine = LmdbEngine(store, log_limits=LogLimits(rest_s=0.01))
+    assert await committed(engine, PutRow(OBJECTS, b"k", bytes(2**25))) is None
+    assert reserved_bytes() > 2**25
+    await eventually(lambda: reserved_bytes() < 2**20, within_s=10, what="the release")
+    await engine.close()
+
+
 async def test_the_size_includes_what_only_the_log_has(store):
     engine = LmdbEngine(store, map_bytes_max=2**30)
     before = engine.size
