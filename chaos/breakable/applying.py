@@ -11,7 +11,7 @@ from chaos.model.verbs import LOST_REPLY
 from dynamo.local.node_process import NodeProcess, ProcessState
 
 
-async def set_process(node: NodeProcess, faults: ActiveFaults) -> None:
+async def apply_process_faults(node: NodeProcess, faults: ActiveFaults) -> None:
     """Kill, start, pause or resume a node, and set its clock offset, to match the active faults."""
     clock = faults.faults_by_node("clock").get(node.name)
     offset_s = float(clock.offset_s if clock else 0)
@@ -33,7 +33,7 @@ async def set_process(node: NodeProcess, faults: ActiveFaults) -> None:
         node.resume()
 
 
-async def set_links(mesh: Mesh | None, faults: ActiveFaults) -> None:
+async def apply_link_faults(mesh: Mesh | None, faults: ActiveFaults) -> None:
     """Configure the proxy of every link to match the active faults."""
     if mesh is None:
         return

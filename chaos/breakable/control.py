@@ -21,7 +21,7 @@ from typing import Any, Final, Self
 
 from chaos.breakable import observations
 from chaos.breakable.active_faults import CUTS, STOP_VERBS, ActiveFaults
-from chaos.breakable.applying import set_links, set_process
+from chaos.breakable.applying import apply_link_faults, apply_process_faults
 from chaos.breakable.situation import ShownNode, Situation
 from chaos.breakable.wiring import ADDED_NODES_MAX, emptied, wired
 from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
@@ -204,9 +204,9 @@ class ClusterControl:
         assert self._for_tests
         async with self._turn(asks_nodes=False):
             self._faults, self._added = ActiveFaults(), 0
-            await set_links(self._mesh, self._faults)
+            await apply_link_faults(self._mesh, self._faults)
             await emptied(self._local)
-            await set_links(self._mesh, self._faults)
+            await apply_link_faults(self._mesh, self._faults)
             await observations.wait_until_clear(
                 lambda: observations.why_faults_unnoticed(self._serving, self.show())
             )
@@ -224,9 +224,9 @@ class ClusterControl:
     async def _follow(self, names: Collection[str]) -> None:
         """Apply the active faults to all links, and to the processes of the named nodes."""
         nodes = [node for name, node in self.nodes.items() if name in names]
-        changes = (set_process(node, self._faults) for node in nodes)
+        changes = (apply_process_faults(node, self._faults) for node in nodes)
         failures = await asyncio.gather(*changes, return_exceptions=True)
-        await set_links(self._mesh, self._faults)
+        await apply_link_faults(self._mesh, self._faults)
         for failure in filter(None, failures):
             raise failure
 

@@ -33,7 +33,10 @@ _KEY_BYTES_MAX: Final = 2**16
 """What the entries of a new key may need besides its state: a page in each table, and copies."""
 
 _RESERVE_ACCESS_S: Final = 2.0
+"""How long the writes of a key may use the disk reserve after `allow_reserve`."""
+
 _RESERVE_ACCESS_KEYS_MAX: Final = 1000
+"""The most keys that may use the disk reserve at a time."""
 
 
 def wanted_of(size_bytes: int) -> int:

@@ -21,7 +21,9 @@ _PREFIX: Final = b"unverified/"
 
 
 class UnverifiedKeys:
-    """The list of unverified keys, kept in memory and in rows of the table `META`.
+    """The keys whose lost record was replaced, and not yet compared with all primaries.
+
+    They are kept in memory and in rows of the table `META`.
 
     Attributes:
         keys: each encoded key, with a number that rises whenever a lost record of it is replaced.

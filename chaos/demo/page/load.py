@@ -147,7 +147,7 @@ class Load:
         if conditions != self._scored_conditions:
             for score in self._scores.values():
                 score.restart(time.monotonic())
-            self._scored_conditions = conditions if self._watch.is_noticed() else None
+            self._scored_conditions = conditions if self._watch.are_faults_detected() else None
 
     async def _request(self, kind: str, turn: int) -> None:
         situation, clients, sent_s = self._cluster.show(), self._clients[kind], time.monotonic()

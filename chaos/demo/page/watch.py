@@ -99,7 +99,7 @@ class Watch:
             if node in serving and at_s > fresh_from_s
         }
 
-    def is_noticed(self) -> bool:
+    def are_faults_detected(self) -> bool:
         """Whether the failure detector of every serving node agrees with the active faults."""
         situation, reports = self._cluster.show(), self.reports
         return len(reports) == len(situation.serving) and all(

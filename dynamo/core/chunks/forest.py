@@ -219,9 +219,8 @@ class Forest:
     ) -> None:
         """Run `work` to its end, or raise `Unfinished` once it exceeds the steps of one time slice.
 
-        `work` yields wherever it can pause, and holds only a few chunks at a time. So its bytes are
-        not charged to the `budget`, and its steps are checked against the budget only before it
-        begins.
+        `work` yields wherever it can pause, and holds only a few chunks at a time. So the budget's
+        limit on bytes does not apply. Its limit on steps is checked once, before `work` begins.
         """
         if (budget := self.budget) is not None and self.steps > budget.steps_max:
             raise BadRequest(TOO_MUCH_WORK)

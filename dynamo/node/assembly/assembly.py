@@ -120,7 +120,7 @@ class Assembly(Foundation, ABC):
         super().__init__(ctx, engine, lineage, level_lock, wire, level_max)
         self._build_background_work(planner, backup)
         self._build_requests()
-        self._build_coverage()
+        self._build_listings_and_dumps()
         self._build_regions(region_wire)
         self._parts = self._all_parts()
         self._build_reports()
@@ -242,7 +242,7 @@ class Assembly(Foundation, ABC):
         )
         self.forwarded = ForwardedWrites(ctx, (puts, updates), self._is_serving)
 
-    def _build_coverage(self) -> None:
+    def _build_listings_and_dumps(self) -> None:
         ctx, view, time, send = self.ctx, self.view, self.time, self._senders.send
         self.key_lister = KeyLister(ctx, view, time, send, self.coordinator.get)
         self.key_counter = KeyCounter(ctx, view, time, self.stores, send, self.key_lister)

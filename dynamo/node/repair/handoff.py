@@ -66,7 +66,10 @@ WAITERS_MAX = 100
 
 
 DeliverCollectionHint = Callable[[NodeId, NodeId, bytes], Awaitable[None]]
-"""Delivers a hint whose state refers to chunks. Arguments: receiver, target, encoded key."""
+"""Delivers the hint of a large collection.
+
+Arguments: the node to send to, the node that the hint was stored for, and the encoded key.
+"""
 
 
 class _Outcome(enum.IntEnum):

@@ -39,7 +39,7 @@ from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.observers import Observers
 
 OPERATIONS_MAX: Final = 64
-"""The most operations in one group of updates. If its outcome is unknown, all are affected."""
+"""The most operations in a group of updates. One timeout leaves all their outcomes unknown."""
 
 WAIT_S_MAX: Final = 0.02
 """How long an update waits at most for an earlier update's read of its key, to join a group."""
