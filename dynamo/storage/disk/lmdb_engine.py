@@ -21,7 +21,7 @@ import lmdb
 from dynamo.config import MAP_BYTES_UNLIMITED
 from dynamo.errors import Corrupted, StartupError, StorageError
 from dynamo.storage.commits import CommitQueue, QueuedCommit
-from dynamo.storage.disk.lmdb_check import REMEDY
+from dynamo.storage.disk.lmdb_check import DATA_FILE, REMEDY
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
@@ -109,7 +109,7 @@ class LmdbEngine:
         self._writer = threading.Thread(target=self._write_groups, name="commit", daemon=True)
         self._writer.start()
         self.is_cold = False
-        self._readers = ReaderThreads(partial(setattr, self, "is_cold"))
+        self._readers = ReaderThreads(path / DATA_FILE, partial(setattr, self, "is_cold"))
 
     @property
     def failure(self) -> StorageError | None:

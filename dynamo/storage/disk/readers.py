@@ -1,14 +1,24 @@
 """Runs disk reads in threads, off the event loop, and detects when that is needed.
 
 Nobody can tell cheaply whether one page of the map is in memory. But the system counts how often
-the process had to wait for a page (major faults). While that is frequent, the store is *cold*.
+the process had to wait for a page (major faults), and a probe times the disk. While these waits
+would block the event loop for much of its time, the store is *cold*.
 """
 
 import asyncio
 import math
+import mmap
+import os
 import resource
+import sys
+import time
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from statistics import median
 from typing import Final, TypeVar
 
 from dynamo.process.ticks import until_tick_s
@@ -22,11 +32,15 @@ _SAMPLE_S: Final = 0.05
 _QUIET_SAMPLE_S: Final = 0.5
 """The sampling interval after a second without a major page fault, so an idle node can sleep."""
 
-_FAULTS_MIN: Final = 4
-"""Major faults in one sample that make the store cold.
+_BLOCKED_S_MAX: Final = _SAMPLE_S / 4
+"""The time spent on page faults in one sample that makes the store cold.
 
-At 1 ms each, fewer block the event loop for less than a tenth of its time.
+Reading in threads doubles the CPU time of a request, so it is cheaper to wait for a quick disk.
 """
+
+_PROBES_KEPT: Final = 5
+_ASSUMED_READ_S: Final = 0.003
+"""The time assumed for reading a page from a disk that has not been timed, or cannot be."""
 
 _COLD_S: Final = 1.0
 
@@ -36,8 +50,10 @@ _T = TypeVar("_T")
 class ReaderThreads:
     """Runs reads in threads. Made and used on the event loop."""
 
-    def __init__(self, set_cold: Callable[[bool], None]) -> None:
-        """`set_cold` is told regularly whether the store is cold."""
+    def __init__(self, data: Path, set_cold: Callable[[bool], None]) -> None:
+        """`set_cold` is told regularly whether the store in the file `data` is cold."""
+        self._data = data
+        self._probes_s = deque([_ASSUMED_READ_S] * _PROBES_KEPT, _PROBES_KEPT)
         self._set_cold = set_cold
         self._loop = asyncio.get_running_loop()
         self._threads = ThreadPoolExecutor(THREADS, "read")
@@ -47,15 +63,19 @@ class ReaderThreads:
 
     def _sample_page_faults(self, faults_before: int) -> None:
         faults, now_s = _major_faults(), self._loop.time()
-        if faults - faults_before >= _FAULTS_MIN:
-            self._cold_until_s = now_s + _COLD_S
         if faults > faults_before:
             self._slow_sampling_from_s = now_s + _COLD_S
+            if (faults - faults_before) * median(self._probes_s) >= _BLOCKED_S_MAX:
+                self._cold_until_s = now_s + _COLD_S
+            self.run(partial(_time_page_read, self._data), self._on_probe)
         self._set_cold(now_s < self._cold_until_s)
         sample_s = (
             _SAMPLE_S if now_s < self._slow_sampling_from_s else until_tick_s(_QUIET_SAMPLE_S)
         )
         self._timer = self._loop.call_later(sample_s, self._sample_page_faults, faults)
+
+    def _on_probe(self, took_s: float | None) -> None:
+        self._probes_s.append(_ASSUMED_READ_S if took_s is None else took_s)
 
     def run(self, read: Callable[[], _T], on_done: Callable[[_T | None], None]) -> None:
         """Call `on_done` with the result; with None if the read fails, or too many wait."""
@@ -76,6 +96,21 @@ class ReaderThreads:
         """Wait for running reads and cancel the queued ones. No callback is called."""
         self._timer.cancel()
         self._threads.shutdown(cancel_futures=True)
+
+
+def _time_page_read(path: Path) -> float | None:
+    """Time the read of a random page from the disk itself; None if the cache cannot be bypassed."""
+    if sys.platform == "linux":
+        with suppress(OSError), mmap.mmap(-1, mmap.PAGESIZE) as aligned:
+            file = os.open(path, os.O_RDONLY | os.O_DIRECT)
+            try:
+                page = int.from_bytes(os.urandom(8)) % (os.fstat(file).st_size // len(aligned) or 1)
+                began_s = time.monotonic()
+                os.preadv(file, [aligned], page * len(aligned))
+                return time.monotonic() - began_s
+            finally:
+                os.close(file)
+    return None
 
 
 def _major_faults() -> int:

@@ -1,19 +1,31 @@
-"""A store counts as cold while its process often waits for pages."""
+"""A store counts as cold while its process spends much time waiting for pages."""
 
 import asyncio
+from types import SimpleNamespace
+
+import pytest
 
 from chaos.simulation.loop import simulate
 from dynamo.storage.disk import readers
 
 
-def test_many_page_faults_make_a_store_cold_for_a_second_and_few_do_not(monkeypatch):
-    faults, told = [0], []
-    monkeypatch.setattr(readers, "_major_faults", lambda: faults[0])
+@pytest.fixture
+def system(monkeypatch):
+    """The count of page faults, and what a probe of the disk finds."""
+    system = SimpleNamespace(faults=0, read_s=None)
+    monkeypatch.setattr(readers, "_major_faults", lambda: system.faults)
+    monkeypatch.setattr(readers, "_time_page_read", lambda _: system.read_s)
+    monkeypatch.setattr(readers.ReaderThreads, "run", lambda _, read, on_done: on_done(read()))
+    return system
+
+
+def test_many_page_faults_make_a_store_cold_for_a_second_and_few_do_not(system):
+    told = []
 
     async def main(loop):
-        reading, seen = readers.ReaderThreads(told.append), []
+        reading, seen = readers.ReaderThreads(None, told.append), []
         for more, wait_s in ((1, 0.1), (100, 0.1), (0, 0.5), (0, 1)):
-            faults[0] += more
+            system.faults += more
             await asyncio.sleep(wait_s)
             seen.append(told[-1])
         reading.close()
@@ -22,17 +34,36 @@ def test_many_page_faults_make_a_store_cold_for_a_second_and_few_do_not(monkeypa
     assert simulate(main, limit_s=10) == [False, True, True, False]
 
 
-def test_a_quiet_store_is_sampled_rarely_and_found_cold_within_half_a_second(monkeypatch):
-    faults, told = [0], []
-    monkeypatch.setattr(readers, "_major_faults", lambda: faults[0])
+def test_a_quick_disk_is_waited_for_until_it_slows_down_or_is_read_far_more(system):
+    told = []
 
     async def main(loop):
-        reading = readers.ReaderThreads(told.append)
+        reading, seen = readers.ReaderThreads(None, told.append), []
+        for system.read_s, per_s in ((0.0001, 600), (0.001, 600), (0.0001, 600), (0.0001, 6000)):
+            for _ in range(200):
+                system.faults += per_s // 100
+                await asyncio.sleep(0.01)
+            seen.append(told[-1])
+        reading.close()
+        return seen
+
+    assert simulate(main, limit_s=10) == [False, True, False, True]
+
+
+def test_a_quiet_store_is_sampled_rarely_and_found_cold_within_half_a_second(system):
+    told = []
+
+    async def main(loop):
+        reading = readers.ReaderThreads(None, told.append)
         await asyncio.sleep(5.01)
         assert len(told) <= 11
-        faults[0] += 100
+        system.faults += 100
         await asyncio.sleep(0.5)
         reading.close()
 
     simulate(main, limit_s=10)
     assert told[-1]
+
+
+def test_a_file_that_cannot_be_read_gives_no_time(tmp_path):
+    assert readers._time_page_read(tmp_path / "missing") is None
