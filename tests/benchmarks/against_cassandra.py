@@ -55,7 +55,7 @@ _LOAD_BATCH_KEYS = 100_000
 _LOAD_TRIES_MAX = 20
 _REST_CORES_MAX = 0.12  # three idle nodes of Cassandra take nearly this much
 _REST_SAMPLES = 6  # half a second apart, which outlasts our nodes' wait for an idle checkpoint
-_STILL_SPREAD_MAX = 1.05
+_STILL_GAIN_MAX = 1.05
 
 
 def _living_cpu_s(store):
@@ -139,14 +139,17 @@ def open_loop(store, fault, keys, duration_s, rate):
 
 
 def warm_up(store, keys, window_s, within_s):
-    """Run all lines until each costs the same in three successive windows. Returns if they do."""
+    """Run all lines until three windows have made none cheaper. Returns whether that happened.
+
+    The best figures are compared, because a noisy machine only adds to them.
+    """
     deadline_s, windows = time.monotonic() + within_s, []
     while True:
         seed = f"warm-up {len(windows)}"
         windows.append([closed_loop(store, line, keys, window_s, seed)[_CPU] for line in _LINES])
         tell(f"{store.name} warms up, {_CPU}: {', '.join(map(_number, windows[-1]))}")
-        by_line = zip(*windows[-3:], strict=True)
-        if len(windows) >= 3 and all(max(us) <= _STILL_SPREAD_MAX * min(us) for us in by_line):
+        by_line = zip(*windows, strict=True)
+        if len(windows) > 3 and all(min(us[:-3]) <= _STILL_GAIN_MAX * min(us) for us in by_line):
             return True
         if time.monotonic() >= deadline_s:
             return False
