@@ -12,6 +12,7 @@ run. The garbage collector is off inside, since it calls finalizers when it like
 import asyncio
 import gc
 import heapq
+import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
@@ -212,7 +213,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
     # -- the end ---------------------------------------------------------------------------------
 
     def bury(self) -> None:
-        """Cancel what still runs and wait for it; nothing that happens now counts."""
+        """Cancel what still runs and wait for it; nothing that happens now counts.
+
+        Killed processes run again, to end their tasks. So they may find their disks closed.
+        """
         self.set_exception_handler(lambda _, __: None)
         for process in list(self.held):
             process.thaw()
@@ -258,11 +262,22 @@ def simulate(
             result = loop.run_until_complete(main(loop))
             gc.collect()  # a task that failed unheard says so when it is collected
         finally:
-            loop.bury()
+            with _logs_off():
+                loop.bury()
             loop.close()
     seal.check()
     loop.check()
     return result
+
+
+@contextmanager
+def _logs_off() -> Iterator[None]:
+    level = logging.root.manager.disable
+    logging.disable()
+    try:
+        yield
+    finally:
+        logging.disable(level)
 
 
 THAW_EVERY = 500

@@ -356,3 +356,23 @@ def test_a_simulation_leaves_no_task_behind() -> None:
 
     assert simulate(main)[-2:] == [-1.0, -1.0]
     assert "chaos.simulation.loop" in sys.modules
+
+
+def test_a_killed_process_logs_nothing_when_the_simulation_ends(caplog) -> None:
+    log = logging.getLogger("of a process")
+
+    async def work() -> None:
+        try:
+            await asyncio.sleep(10)
+        finally:
+            log.error("its disk is closed")
+
+    async def main(loop: VirtualLoop) -> None:
+        process = Process(loop, "n1")
+        process.spawn(work())
+        await asyncio.sleep(1)
+        process.kill()
+
+    simulate(main)
+    log.error("after the simulation")
+    assert caplog.messages == ["after the simulation"]
