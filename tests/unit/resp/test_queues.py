@@ -183,8 +183,8 @@ async def test_in_a_loosened_database_a_list_is_read_and_deleted_but_not_changed
 
 async def test_a_long_list_is_searched_and_trimmed():
     async with front_end() as at:
-        for start in range(0, 30_000, 10_000):
-            await at.talk.ask("RPUSH", "q", *range(start, start + 10_000))
+        for end in (10_000, 20_000, 30_000):
+            assert await at.talk.ask("RPUSH", "q", *range(end - 10_000, end)) == end
         expected = {
             ("LINSERT", "q", "AFTER", 29_000, 5): 30_001,
             ("LPOS", "q", 5, "RANK", -1, "COUNT", 0): [29_001, 5],
