@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from statistics import median_low
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
@@ -11,10 +12,14 @@ from tests.simulation.support.reshaping import changed
 
 
 class ClusterEvents:
-    """Lets them happen, one at a time."""
+    """Lets them happen, one at a time.
+
+    Attributes:
+        leaps_s: when the time that most clocks have passed jumped ahead by 10 s or more.
+    """
 
     def __init__(self, world):
-        self._world, self._rng = world, world.rng("events")
+        self._world, self._rng, self.leaps_s = world, world.rng("events"), []
 
     async def restart(self):
         world = self._world
@@ -45,8 +50,14 @@ class ClusterEvents:
         """Any number of clocks jump, and stay wrong."""
         world, rng = self._world, self._rng
         skew_ms = rng.choice([-1, 1]) * rng.choice([300, 15_000, 3_600_000])
+        before_ms = self._skew_of_most_ms()
         for name in rng.sample(world.names, rng.randint(1, len(world.names))):
             world.set_clock(name, skew_ms)
+        if self._skew_of_most_ms() - before_ms >= 10_000:
+            self.leaps_s.append(world.loop.time())
+
+    def _skew_of_most_ms(self):
+        return median_low(machine.skew_ms for machine in self._world.machines.values())
 
     def align_clocks(self):
         """While the clocks have no majority, scripts are refused."""

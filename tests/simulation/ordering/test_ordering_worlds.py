@@ -10,7 +10,7 @@ from tests.simulation.ordering.keys import PLAIN_READS
 from tests.simulation.ordering.messages import MessageFaults
 from tests.simulation.ordering.plans import EVENTS, PASTS, OrderingPlan
 from tests.simulation.ordering.trial import follow
-from tests.simulation.swarm import ORDER, Campaign
+from tests.simulation.swarm import ORDER, Campaign, run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -65,6 +65,12 @@ def test_a_wrong_rule_for_groups_is_caught(bug):
     else:
         pytest.fail(f"no world of {SEEDS_MAX} shows it")
     assert not follow(seed, plan).violations
+
+
+def test_a_set_that_a_jump_of_most_clocks_overtakes_is_told_the_cause():
+    result = run(1798451619009, only=ORDER, keep_all=True)
+    assert "outcome unknown: the write was held up for seconds, or clocks have" in result.trace
+    assert not result.violations
 
 
 @pytest.mark.thorough

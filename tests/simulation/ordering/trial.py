@@ -4,7 +4,8 @@ Commands come in rounds, amid faults of single messages and at most one event. `
 their histories. Two more rules are for worlds in which nothing fails while commands run:
 
 certain   every command is answered; beside a move or a jump of clocks it may be refused,
-          but its outcome is never unknown
+          but its outcome is never unknown, except for a plain SET just after most clocks have
+          jumped ahead by 10 s or more
 one link  with one link cut for long, each node answers 99 % of its commands
 """
 
@@ -18,6 +19,7 @@ from dataclasses import replace
 from chaos.simulation.world import until
 from dynamo.api.databases import DATABASES
 from dynamo.core.ids import Key, encode_key
+from dynamo.node.membership.cluster_time import CHECK_S, INTERVAL_S
 from tests.simulation.ordering.events import ClusterEvents
 from tests.simulation.ordering.keys import JudgedKey, make_reads_linearizable
 from tests.simulation.ordering.messages import FaultyMessages
@@ -30,6 +32,7 @@ from tests.simulation.support.trial import Result
 
 ANSWERED_SHARE_MIN = 0.99
 COLLECTED_S_MAX = 25.0
+LEAP_NOTICED_S_MAX = INTERVAL_S + 2 * CHECK_S
 
 
 def follow(seed, plan, *, keep_all=False):
@@ -164,7 +167,13 @@ class OrderingTrial:
         await until(lambda: not unsettled(world, keys) + world.unwell(), within_s=120, every_s=0.25)
 
     def _note_reply(self, invocation, _began_s, error):
-        self._replies[invocation.node].append((invocation, error))
+        if not (error and self._is_set_beside_leap(invocation)):
+            self._replies[invocation.node].append((invocation, error))
+
+    def _is_set_beside_leap(self, invocation):
+        return invocation.kind in ("set", "setex") and any(
+            invocation.sent_s < leap_s + LEAP_NOTICED_S_MAX for leap_s in self._events.leaps_s
+        )
 
     def _unanswered(self):
         plan = self.plan

@@ -30,6 +30,8 @@ class ExtensionHooks(WriteHooks):
     def on_refused(self, key: bytes, condition: bytes, refusal: DynamoError) -> RequestError | None:
         if type(refusal) is not Outranked:
             return None
+        if not term_of(condition):
+            return OutcomeUnknown("the write was held up for seconds, or clocks have jumped ahead")
         self._terms.on_write_refused(key, condition)
         return OutcomeUnknown("the key's coordinator changed while it was written")
 
