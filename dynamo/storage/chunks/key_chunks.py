@@ -36,7 +36,7 @@ SLICE_CHUNKS: Final = 128
 """How many chunks are stored or freed in one turn of the event loop. That takes about 4 ms."""
 
 SLICE_BYTES: Final = 2**20
-"""A slice ends early at this size, since a chunk is as large as its largest member."""
+"""A slice ends once it has read this much, since a chunk is as large as its largest member."""
 
 RECEIVED_MAX: Final = 256
 """The most received chunks in a head's batch. More are stored before the head, in slices."""
@@ -153,10 +153,14 @@ class KeyChunks:
         """A decoded chunk, which the caller must not change. Raises `ChunksMissing`."""
         if (chunk := self._cache.get_decoded(chunk_id)) is not None:
             return chunk
-        data = self.stored(chunk_id) if self._cache.is_overfull else None
-        if (data := data or self.find(chunk_id)) is None:
+        read = self.stored if self._cache.is_overfull else self.find
+        if (data := self._cache.get(chunk_id) or read(chunk_id)) is None:
             raise ChunksMissing(ids=(chunk_id,))
         return self._cache.decode(chunk_id, data)
+
+    def next_slice(self, walk: TrieWalk, others: TrieSet) -> dict[ChunkId, bytes]:
+        """Continue a walk for one turn of the event loop. Returns the chunks that `others` lack."""
+        return dict(islice(walk.not_in(others, self, SLICE_BYTES), SLICE_CHUNKS))
 
     def add(self, chunk_id: ChunkId, data: bytes, chunk: TrieChunk) -> None:
         """Cache a chunk made by an update. It is stored and sent with a head that refers to it."""
@@ -207,7 +211,7 @@ class KeyChunks:
             return batch
         walk = TrieWalk(before)
         try:
-            batch.deletes = [*_next_slice(walk.not_in(TrieSet(self.load, after), self))]
+            batch.deletes = [*self.next_slice(walk, TrieSet(self.load, after))]
         except DynamoError:
             walk = TrieWalk(before)
         if walk.lacking:
@@ -270,8 +274,7 @@ class KeyChunks:
             self._after(pin, on_done)
             return
         try:
-            found = pin.walk.not_in(self._trusted(self.newest_roots()), self)
-            puts = _next_slice(found) | self._unconfirmed
+            puts = self.next_slice(pin.walk, self._trusted(self.newest_roots())) | self._unconfirmed
             if puts:
                 self.commit(ChunkBatch(None, puts), ended)
                 pin.batches += 1
@@ -311,7 +314,7 @@ class KeyChunks:
         """
         walk = self.garbage
         try:
-            ids = [*_next_slice(walk.not_in(self.needed(), self))]
+            ids = [*self.next_slice(walk, self.needed())]
             if ids:
                 self.commit(ChunkBatch(None, deletes=ids), on_done)
         except DynamoError:
@@ -370,13 +373,3 @@ class KeyChunks:
         self._table.on_change(self)
         if then is not None:
             then(error)
-
-
-def _next_slice(chunks: Iterable[tuple[ChunkId, bytes]]) -> dict[ChunkId, bytes]:
-    """Take as many chunks from a walk as one turn of the event loop may store or free."""
-    taken, size_bytes = {}, 0
-    for chunk_id, data in islice(chunks, SLICE_CHUNKS):
-        taken[chunk_id] = data
-        if (size_bytes := size_bytes + len(data)) >= SLICE_BYTES:
-            break
-    return taken

@@ -4,6 +4,7 @@ A chunk's content says where in a trie it belongs. So one descent shows whether 
 neither marks nor reference counts are stored.
 """
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import filterfalse
 from typing import Protocol
@@ -101,8 +102,13 @@ class TrieWalk:
             if chunk_id in self.lacking:
                 self.waiting[chunk_id] = self.lacking.pop(chunk_id)
 
-    def not_in(self, others: TrieSet, chunks: ChunkFinder) -> Iterator[tuple[ChunkId, bytes]]:
+    def not_in(
+        self, others: TrieSet, chunks: ChunkFinder, bytes_max: float = math.inf
+    ) -> Iterator[tuple[ChunkId, bytes]]:
         """The next chunks that none of the other tries has.
+
+        It stops once it has read `bytes_max`, including the chunks that the others turned out to
+        have. So it may yield nothing although the walk is not over.
 
         Raises:
             ChunksMissing: as `TrieSet.descend`.
@@ -110,13 +116,14 @@ class TrieWalk:
         """
         waiting, visited = self.waiting, set()
         near: dict[ChunkId, _Subtries] = {}  # avoids descending from the roots each time
-        while waiting:
+        while waiting and bytes_max > 0:
             chunk_id, start = waiting.popitem()
             if chunk_id in others.roots and not start:
                 continue
             if (data := chunks.find(chunk_id)) is None:
                 self.lacking[chunk_id] = start
                 continue
+            bytes_max -= len(data)
             chunk = chunks.load(chunk_id)
             if not (path := chunk.path).startswith(start):
                 raise CodecError("a chunk of a large collection is out of place")

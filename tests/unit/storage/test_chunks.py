@@ -206,3 +206,25 @@ async def test_large_members_are_stored_and_freed_a_few_at_a_time():
         schedule.free()
     assert not schedule.disk.count(Table.CHUNKS)
     assert max(sizes) < 6, sizes
+
+
+async def test_large_members_that_two_tries_share_are_compared_a_few_at_a_time(monkeypatch):
+    def held(fields):
+        state, chunks = chunked_hash(fields)
+        schedule.store.cache.receive(chunks.values())
+        while not schedule.chunks.pin(roots_in(state), 1, awaits_head=True).is_complete:
+            found.append(0)
+            schedule.chunks.fill(roots_in(state), ignore)
+            while schedule.engine.queue:
+                schedule.engine.end_one()
+
+    def find(chunk_id, find=key_chunks.KeyChunks.find):
+        found[-1] += len(data := find(schedule.chunks, chunk_id))
+        return data
+
+    schedule, found = Schedule(1), []
+    monkeypatch.setattr(schedule.chunks, "find", find)
+    large = {b"%02d" % at: bytes(2**19) for at in range(16)}
+    held(large)
+    held(large | {name + b"x": b"" for name in large})  # the large ones get new parents
+    assert max(found) <= 3 * key_chunks.SLICE_BYTES, found

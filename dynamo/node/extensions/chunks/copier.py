@@ -116,6 +116,7 @@ class ChunkCopier(Part):
         """Send a node a page of chunks, wait until they are stored, and return what it lacks."""
         wanted = await call(self._send, node, request, self._call_timeout_s)
         while not (wanted.is_complete or wanted.ids):
+            await asyncio.sleep(0)  # this node itself answers at once if a slice stores nothing
             request = FillTries(request.key, request.roots, [], request.pin_s)
             wanted = await call(self._send, node, request, self._call_timeout_s)
         return wanted

@@ -12,7 +12,6 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
 from typing import Final
 
 from dynamo.core.chunks.chunk import ChunkId, TrieChunk
@@ -50,7 +49,7 @@ class _MemoryChunkOverlay(ChunksInMemory):
         """Load the trie walk's next chunks that are not in the local copy. Returns their size."""
         own = TrieSet(self._stored.load, partial=self._stored.newest_roots())
         walk.retry([*walk.lacking])
-        found = dict(islice(walk.not_in(own, self._stored), SLICE_CHUNKS))
+        found = self._stored.next_slice(walk, own)
         if walk.lacking and not found:
             raise ChunksMissing(ids=tuple(walk.lacking)[-SLICE_CHUNKS:])
         self.update(found)
