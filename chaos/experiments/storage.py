@@ -7,8 +7,9 @@ from typing import Final
 from chaos.checkers.support.messages import Breach, ruled
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.moves import by_phase
-from chaos.model.faults import DiskFull, Killed, Moment, OldDisk, Scheduled
+from chaos.model.faults import DiskFull, Disturbed, Killed, Moment, OldDisk, Scheduled
 from chaos.model.findings import RuleOutcome
+from chaos.model.links import Link, Stream, latency
 from chaos.model.modes import Mode
 from chaos.model.recording import Trial
 from chaos.trial.breaking import OLD_DISKS_REFUSED
@@ -36,7 +37,10 @@ class LostMemory(Experiment):
         "A node that lost its disk does not know which version numbers it has used. Other replicas"
         " must not mistake its new writes for old ones."
     )
-    faults = "A node is killed, its disk is emptied, and it starts again. Clients never stop."
+    faults = (
+        "A node is killed, its disk is emptied, and it starts again. Its links are slow, so that it"
+        " takes writes for a while before it has its data back. Clients never stop."
+    )
     must_hold = (
         "No write that W=2 nodes acknowledged is lost, before the wipe or after it. Siblings are"
         " exact, and replicas converge."
@@ -44,18 +48,22 @@ class LostMemory(Experiment):
     expect = (by_phase,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        wipe = Killed(nodes=(Random(seed).choice(NODES),), wiped=True)
+        node = Random(seed).choice(NODES)
+        wipe = Killed(nodes=(node,), wiped=True)
+        delays = {Link(node, to): [latency(Stream.UPSTREAM, 150)] for to in NODES if to != node}
+        slow = Disturbed(kind="latency", toxics=delays, said=f"150 ms from {node} to the others")
         return (
             TrialPlan(
                 name="wiped",
                 title="the disk of a node is emptied",
                 load=(
                     *in_each((STRICT, SLOPPY), Registers, 60, keys=30, read_fraction=0.3),
-                    *in_each((SLOPPY,), Blind, 40, keys=20),
+                    # So many keys that most get no hint, which would bring their counters back.
+                    *in_each((SLOPPY,), Blind, 80, keys=300),
                 ),
-                faults=[Scheduled(fault=wipe, lasts_s=0.5)],
-                calm_s=4,
-                after_s=5,
+                faults=[Scheduled(fault=wipe, lasts_s=0.5), Scheduled(fault=slow, lasts_s=9)],
+                calm_s=6,
+                after_s=2,
                 node={"anti_entropy_interval_s": 3.0},
             ),
         )

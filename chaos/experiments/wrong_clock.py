@@ -34,6 +34,8 @@ SIBLINGS: Final = Mode(r=2, w=2, sloppy=True)
 KEYS: Final = 50
 RATE_HZ: Final = 40.0
 ROUND_S_MAX: Final = 10.0
+GROUPS: Final = 3
+"""The keys take their turns in groups, so that two writes of a key are less than a second apart."""
 
 KEPT: Final = NOTHING_LOST
 ORDERED: Final = "a write replaces what its node has seen, whatever its clock says"
@@ -132,10 +134,12 @@ class WrongClock(Experiment):
             await _round(stage, f"{WRONG} replaces what it has seen", {seen: {SLOW: own}})
             async with stage.cut(HALVES, CutKind(stage.plan.cut), SPLIT):
                 await stage.noticed()
-                first = {each: shares[each].first for each in torn}
-                await _round(stage, "each key is written on one side of the split", first)
-                last = {each: shares[each].last for each in torn}
-                await _round(stage, "and later on the other", last)
+                for number in range(GROUPS):
+                    group = {each: shares[each].group(number) for each in torn}
+                    first = {each: keys.first for each, keys in group.items()}
+                    await _round(stage, "some keys are written on one side of the split", first)
+                    last = {each: keys.last for each, keys in group.items()}
+                    await _round(stage, "and later on the other", last)
             await stage.last(1.5, "the split is healed, the clock is still wrong")
 
 
@@ -145,6 +149,9 @@ class _Shares(NamedTuple):
     slow_last: tuple[str, ...]
     slow_first: tuple[str, ...]
     near_last: tuple[str, ...]
+
+    def group(self, number: int) -> "_Shares":
+        return _Shares(*(keys[number::GROUPS] for keys in self))
 
     @property
     def first(self) -> dict[str, tuple[str, ...]]:
