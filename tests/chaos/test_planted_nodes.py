@@ -308,19 +308,25 @@ async def denies_what_it_does_not_know(nodes: Nodes) -> bool:
 
 
 async def takes_a_removed_node_back(nodes: Nodes) -> bool:
-    await nodes.kill("n2", seen_by="n1")
+    """Nodes that missed the removal come back in turn: who gossips first is chance each time."""
+    at, absent = ["n1"], ("n2", "n4", "n5", "n6")
+    for name in absent:
+        await nodes.kill(name, seen_by="n1")
     async with nodes.client("n1") as client:
         await client.remove("n3", even_if_up=True)
 
     async def is_back() -> bool:
-        at = ("n1", "n2") if nodes["n2"].state == "serving" else ("n1",)
         return "member" in {(await nodes.member(one, "n3"))[0] for one in at}
 
     if await comes_about(is_back):  # n3 itself may still say that it is one
         return True
     await nodes.kill("n3")
-    await nodes["n2"].restart()
-    return await comes_about(is_back)
+    for name in absent:
+        await nodes[name].restart()
+        at.append(name)
+        if await comes_about(is_back):
+            return True
+    return False
 
 
 async def deletes_by_less_than_a_write(nodes: Nodes) -> bool:
@@ -421,7 +427,7 @@ CHECKS: Final = {
         nodes=2, shows=brings_back_what_a_replica_missed, settings={"hinted_handoff": False}
     ),
     "calls_timeouts_definite": Check(nodes=2, shows=denies_what_it_does_not_know),
-    "gossip_revives_the_removed": Check(nodes=3, shows=takes_a_removed_node_back),
+    "gossip_revives_the_removed": Check(nodes=6, shows=takes_a_removed_node_back),
     "deletes_by_a_majority": Check(nodes=3, shows=deletes_by_less_than_a_write),
     "last_write_ignores_contexts": Check(
         nodes=2,

@@ -23,6 +23,7 @@ from chaos.checkers import (
     redis_clients,
     sessions,
 )
+from chaos.experiments import tombstones
 
 ROOT = Path(__file__).parents[2]
 
@@ -63,7 +64,7 @@ FOUND_BY = {
     "drops_old_copies_when_the_move_begins": ("stalled-move", copies.KEPT_IN_MOVE),
     "failed_updates_claim_no_effect": ("contention", REFUSED),
     "forgets_the_context_of_a_delete": ("deletes", "no deleted or replaced value comes back"),
-    "collects_tombstones_early": ("deletes", "no deleted or replaced value comes back"),
+    "collects_tombstones_early": ("deletes", tombstones.WAITS),
     "gossip_revives_the_removed": ("removed-node", "a removed node stays removed"),
     "hedge_answers_with_what_it_has": ("quorum-is-not-atomic", OVERLAP),
     "hints_lose_metadata": ("lost-zone", integrity.RULE),

@@ -177,14 +177,15 @@ def forgets_the_context_of_a_delete() -> Iterator[None]:
 
 @contextmanager
 def dates_writes_by_the_second() -> Iterator[None]:
-    """`last_write_wins` compares whole seconds; in one second chance wins (Cassandra)."""
+    """`last_write_wins` compares whole seconds; within one, a later write loses (Cassandra)."""
 
     def wrong(right: Wrong) -> Wrong:
         def put(
             it: Coordinator, key: Any, value: Any, context: Any, quorum: Any, policy: Any, **o: Any
         ) -> Any:
             if policy is Conflicts.LAST_WRITE_WINS:
-                value = replace(value, modified_at_ms=value.modified_at_ms // 1000 * 1000)
+                whole_s, rest_ms = divmod(value.modified_at_ms, 1000)
+                value = replace(value, modified_at_ms=whole_s * 1000 + 999 - rest_ms)
             return right(it, key, value, context, quorum, policy, **o)
 
         return put
@@ -217,8 +218,8 @@ def checks_conditions_after_writing() -> Iterator[None]:
 
     def wrong_check(right: Wrong) -> Wrong:
         async def check(it: ObjectWrites, *args: Any) -> Any:
-            refusals[asyncio.current_task()], left_s = await right(it, *args)
-            return None, left_s
+            refusals[asyncio.current_task()], *rest = await right(it, *args)
+            return None, *rest
 
         return check
 

@@ -36,8 +36,8 @@ async def settled(world):
     )
 
 
-async def requests_per_s(world, for_s=2):
-    """What the median node sends at rest."""
+async def requests_per_s(world, for_s=10):
+    """What the median node sends at rest. Over less time, it depends on which jobs are due."""
     before = [node.links.peers.requests_out for node in world.running()]
     await asyncio.sleep(for_s)
     sent = [

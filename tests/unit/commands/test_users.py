@@ -132,7 +132,7 @@ async def test_status_waits_for_the_login_of_a_node_that_starts_but_for_no_other
 
 @pytest.mark.slow
 async def test_every_command_that_asks_a_node_sends_the_login(run):
-    bench = "bench --keys 2 --connections 1 --warmup-s 0 --duration-s 0.3 --n 1 --json out"
+    bench = "bench --keys 2 --connections 1 --warmup-s 0 --duration-s 2 --n 1 --json out"
     for line in (
         *("status", "hints", "tombstones", "divergence", "cluster status", "cluster upgrade --yes"),
         *("bucket-type list", "bucket show b", "buckets", "keys b", "locate b k", bench),
