@@ -14,6 +14,12 @@ from dynamo.core.chunks.trie import Trie, items_from
 
 _ITEM_BYTES: Final = 4  # encoding overhead per item
 
+REMOVAL_BYTES: Final = 2**22
+"""Keys are removed in groups of about this size, since their paths take twice as much memory.
+
+Other changes form one group: a later group would load the new leaves of an earlier one.
+"""
+
 _Edit: TypeAlias = tuple[str, bytes, bytes | None]  # path, key, value
 _Slots: TypeAlias = dict[str, Trie]
 
@@ -32,10 +38,20 @@ def edit_steps(
     forest: Forest, trie: Trie, changes: Mapping[bytes, bytes | None]
 ) -> Generator[None, None, Trie]:
     """The generator behind `edited`. It yields before each chunk, so that the caller can pause."""
-    if not changes:
-        return trie
+    group: list[_Edit] = []
+    size_bytes, only_removes = 0, all(value is None for value in changes.values())
+    for count, key in enumerate(sorted(changes), 1):
+        group.append((path_of(key), key, changes[key]))
+        size_bytes += len(key)
+        if count == len(changes) or (only_removes and size_bytes >= REMOVAL_BYTES):
+            trie = yield from _group_steps(forest, trie, group)
+            group, size_bytes = [], 0
+    return trie
+
+
+def _group_steps(forest: Forest, trie: Trie, group: list[_Edit]) -> Generator[None, None, Trie]:
     top: _Slots = {"": trie}
-    waiting = [(top, "", _in_order(changes))]
+    waiting = [(top, "", group)]
     branches: list[tuple[_Slots, str, str, _Slots]] = []
     while waiting:
         yield
@@ -49,7 +65,7 @@ def edit_steps(
             if (size_bytes := _size_bytes(items)) <= forest.leaf_bytes or len(items) == 1:
                 parent[digit] = _leaf(forest, items, size_bytes)
                 continue
-            edits = _in_order(items)
+            edits = [(path_of(key), key, value) for key, value in items.items()]
             path = _common(edits[0][0], edits[-1][0])
         elif (
             isinstance(chunk, InnerChunk)
@@ -62,18 +78,14 @@ def edit_steps(
             slots = {chunk.path[len(path)]: ref}
         forest.steps += len(edits)
         branches.append((parent, digit, path, slots))
-        groups: dict[str, list[_Edit]] = {}
+        by_digit: dict[str, list[_Edit]] = {}
         for edit in edits:
-            groups.setdefault(edit[0][len(path) : len(path) + 1], []).append(edit)
-        waiting += [(slots, below, group) for below, group in groups.items()]
+            by_digit.setdefault(edit[0][len(path) : len(path) + 1], []).append(edit)
+        waiting += [(slots, below, some) for below, some in by_digit.items()]
     for parent, digit, path, slots in reversed(branches):  # children before their parents
         yield
         parent[digit] = _branch(forest, path, slots)
     return top[""]
-
-
-def _in_order(changes: Mapping[bytes, bytes | None]) -> list[_Edit]:
-    return [(path_of(key), key, changes[key]) for key in sorted(changes)]
 
 
 def _can_reuse_leaf(forest: Forest, ref: Ref, leaf: LeafChunk, edits: list[_Edit]) -> bool:

@@ -109,11 +109,10 @@ def reaches(source: ChunkSource, root: ChunkId, chunk_id: ChunkId, path: str) ->
 
 
 def _leaf_for(forest: Forest, trie: Trie, key: bytes) -> dict[bytes, bytes]:
-    path = path_of(key)
     while trie is not None:
         if isinstance(chunk := forest.load(trie), LeafChunk):
             return chunk.items
-        trie = chunk.towards(path)
+        trie = chunk.towards(path_of(key[: len(chunk.path) // 2 + 1]))  # a key may be huge
     return {}
 
 

@@ -1,10 +1,13 @@
 """A trie of chunks behaves as a sorted dictionary, and its shape follows from its items."""
 
+import tracemalloc
+from unittest.mock import patch
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.chunks import trie
+from dynamo.core.chunks import edits, trie
 from dynamo.core.chunks.chunk import children_of, decode_chunk
 from dynamo.core.chunks.edits import edited
 from dynamo.core.chunks.forest import ChunksInMemory, Forest
@@ -36,6 +39,27 @@ def test_a_trie_is_a_sorted_dictionary_with_one_shape(batches, probe):
             ChunksInMemory(forest.made_under([root.id])), root.id, chunk_id, decode_chunk(data).path
         )
         assert is_reached == (chunk_id in forest.made_under([root.id]))
+
+
+@given(st.sets(KEYS), st.sets(KEYS))
+def test_removing_keys_in_groups_gives_the_same_trie(held, removed):
+    forest = Forest(ChunksInMemory(), 20)
+    root = edited(forest, None, dict.fromkeys(held, b"a"))
+    with patch.object(edits, "REMOVAL_BYTES", 3):
+        root = edited(forest, root, dict.fromkeys(removed))
+    assert root == edited(forest, None, dict.fromkeys(held - removed, b"a"))
+
+
+def test_removing_huge_keys_does_not_hold_all_their_paths():
+    forest = Forest(ChunksInMemory())
+    keys = [bytes([at]) * 2**20 for at in range(16)]
+    root = edited(forest, None, dict.fromkeys(keys, b""))
+    tracemalloc.start()
+    try:
+        assert edited(forest, root, dict.fromkeys(keys)) is None
+        assert tracemalloc.get_traced_memory()[1] < 16 * 2**20
+    finally:
+        tracemalloc.stop()
 
 
 @pytest.mark.slow
