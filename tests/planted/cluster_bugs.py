@@ -177,7 +177,7 @@ def forgets_the_context_of_a_delete() -> Iterator[None]:
 
 @contextmanager
 def dates_writes_by_the_second() -> Iterator[None]:
-    """`last_write_wins` compares whole seconds; within one, a later write loses (Cassandra)."""
+    """`last_write_wins` compares whole seconds; within one, a later write loses."""
 
     def wrong(right: Wrong) -> Wrong:
         def put(
