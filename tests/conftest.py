@@ -110,6 +110,12 @@ def pytest_runtest_setup(item):
     random.seed(f"{SEARCH.seed} {item.nodeid}")
 
 
+@pytest.fixture
+def patient_sandbox(monkeypatch):
+    """Scripts in this process get 10 s of CPU, so that their outcome is the same on any machine."""
+    monkeypatch.setattr("dynamo.lua.sandbox.STEPS_MAX", 10**7)
+
+
 def pytest_terminal_summary(terminalreporter, config):
     if SEARCH.is_thorough:
         return

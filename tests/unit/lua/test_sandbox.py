@@ -76,12 +76,14 @@ def test_endless_work_is_ended_soon_and_counted(source):
         LONG % "a" + "return cmsgpack.pack({s, s, s})",
     ],
 )
+@pytest.mark.usefixtures("patient_sandbox")
 def test_memory_is_bounded_and_the_next_script_has_all_of_it(source):
     assert f"has {BYTES_MAX} bytes" in run(source)
     assert run("return #redis.call(string.rep('x', 1e6))[1]") == b":1000000\r\n"
 
 
 @pytest.mark.parametrize("size_bytes", [2**10, 2**20, 2**21 - 100])
+@pytest.mark.usefixtures("patient_sandbox")
 def test_garbage_does_not_count_as_memory(size_bytes):
     source = f"local s = ('x'):rep({size_bytes}) for i = 1, 20 do local t = s .. i end"
     assert run(f"{source} return #redis.call('get')") == b":1\r\n"
@@ -99,6 +101,20 @@ def test_the_clock_runs_while_values_are_handed_to_lua(as_reply):
     with pytest.raises(Failure, match="takes too long"):
         SANDBOX.run(script, lambda _: SIMILAR if as_reply else [], 1, work)
     assert time.process_time() - began_s < 1
+
+
+@pytest.mark.usefixtures("patient_sandbox")
+def test_100_kb_of_json_cost_less_than_4_million_additions():
+    """They cost about 2 million. A bound in seconds would measure the machine."""
+
+    def cpu_s(source):
+        began_s = time.thread_time()
+        assert run(f"{source} return 1") == b":1\r\n"
+        return time.thread_time() - began_s
+
+    json = """cjson.encode(cjson.decode('[' .. ('{"id":12345,"name":"a b"},'):rep(4000) .. '1]'))"""
+    loop = "local n = 0 for i = 1, 4e6 do n = n + i end"
+    assert any(cpu_s(json) < cpu_s(loop) for _ in range(3))
 
 
 def test_the_time_of_other_threads_does_not_count():
@@ -121,6 +137,7 @@ def test_a_script_is_told_the_version_of_redis_that_a_client_is_told():
 
 
 @pytest.mark.parametrize("count", [7990, 7995, 7997, 7999])
+@pytest.mark.usefixtures("patient_sandbox")
 def test_a_command_has_as_many_words_as_unpack_gives(count):
     source = f"local t = {{}} for i = 1, {count} do t[i] = i end return redis.call(unpack(t))"
     words = tuple(b"%d" % number for number in range(1, count + 1))
@@ -150,9 +167,8 @@ def test_a_reply_that_is_too_large_for_a_script_ends_it():
         ("return loadstring('return 1')", "no loadstring"),
     ],
 )
-def test_what_would_crash_lua_is_refused(monkeypatch, source, said):
-    # A deep pattern also exceeds the memory, which is noticed first if the time seems to be up.
-    monkeypatch.setattr("dynamo.lua.sandbox.STEPS_MAX", 10**7)
+@pytest.mark.usefixtures("patient_sandbox")
+def test_what_would_crash_lua_is_refused(source, said):
     assert said in run(source)
 
 
