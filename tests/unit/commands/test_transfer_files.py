@@ -256,7 +256,7 @@ def test_other_records_are_stored_as_json_and_no_number_is_changed():
         ("key,value,ttl_s\na,b,5\nc,d", 3),
         ("key,,value\na,,b\nc,d,e\n", 3),
         ("key,value,\nrice,1,5\n", 2),
-        (gzip.compress(CSV.encode())[:-4], 5),
+        (gzip.compress(CSV.encode(), mtime=0)[:-4], 5),
         ('[{"key":"a","value":"b"}]', 1),
         (b"PK\x03\x04", 1),
     ],

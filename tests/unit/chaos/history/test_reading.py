@@ -48,7 +48,7 @@ PLAIN = lines(WRITE, READ)
         (b"\n" + PLAIN.replace(b"\n", b"\n  \n\n"), ("line 2", "line 5")),
         (b"\xef\xbb\xbf" + PLAIN, ("line 1", "line 2")),
         (PLAIN.decode().encode("utf-16"), ("line 1", "line 2")),
-        (gzip.compress(PLAIN), ("line 1", "line 2")),
+        (gzip.compress(PLAIN, mtime=0), ("line 1", "line 2")),
         (json.dumps([WRITE, READ]).encode(), ("line 1", "line 1, object 2")),
         (json.dumps([WRITE, READ], indent=1).encode(), ("line 2", "line 11")),
         (b"", ()),
