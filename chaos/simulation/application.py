@@ -79,7 +79,8 @@ class Application:
         network = self._world.network
         host = network.host(_host_name.get())
         if host.process is None:
-            network.boot(Process(self._world.loop, host.name))
+            network.boot(process := Process(self._world.loop, host.name))
+            self._world.loop.application_processes.add(process)
         return host
 
     # -- replacements for the event loop's methods -----------------------------------------------

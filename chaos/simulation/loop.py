@@ -40,6 +40,8 @@ CALLBACKS_PER_COLLECTION = 500_000
 # How long what is cancelled at the end may take, in virtual time.
 BURIAL_S_MAX = 600.0
 
+_EAGER_TASK_FACTORY = getattr(asyncio, "eager_task_factory", None)  # from Python 3.12
+
 
 class SimulationStuck(Exception):
     """Everything waits for ever, or time no longer passes, or the simulation ran past its limit."""
@@ -51,19 +53,22 @@ class VirtualLoop(asyncio.BaseEventLoop):
     Attributes:
         errors: what reached the loop's exception handler; a simulation with any of these failed.
         held: processes that are frozen or killed.
+        application_processes: those that run an application's code, and not a node.
         seal: tells what was refused.
         next_number: gives 1, 2, 3, ...: the age of things made in this loop.
     """
 
     _ready: deque[asyncio.Handle]
     _stopping: bool
-
-    get_debug = staticmethod(bool)  # False without a call of Python: every handle and future asks
+    _debug: bool
+    _task_factory: object
+    _check_callback: Callable[[object, str], None]
 
     def __init__(self, seal: Seal, *, limit_s: float) -> None:
         super().__init__()
         self.errors: list[dict[str, Any]] = []
         self.held: list[Process] = []
+        self.application_processes: set[Process] = set()
         self.seal = seal
         self.next_number = count(1).__next__
         self._limit_s = limit_s
@@ -74,6 +79,12 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._callbacks = 0
         self._callbacks_at_jump = 0
         self.set_exception_handler(lambda _, context: self.errors.append(context))
+        self.set_debug(False)  # whatever the environment says
+
+    def set_debug(self, enabled: bool) -> None:
+        super().set_debug(enabled)
+        # Answers without a call of Python, since every handle and future asks.
+        self.get_debug = bool(enabled).__bool__  # type: ignore[method-assign]
 
     # -- time ------------------------------------------------------------------------------------
 
@@ -93,6 +104,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
         """As asyncio's, but timers of one instant run in the order in which they were set."""
+        if self._debug:
+            self._check_callback(callback, "call_at")
         timer = asyncio.TimerHandle(when, callback, args, self, context)
         timer._scheduled = True  # type: ignore[attr-defined]
         heapq.heappush(self._timers, (when, self.next_number(), timer))
@@ -115,7 +128,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
         *args: *Ts,
         context: Context | None = None,
     ) -> asyncio.Handle:
-        """As asyncio's, without its checks."""
+        """As asyncio's, in one call."""
+        if self._debug:
+            self._check_callback(callback, "call_soon")
         handle = asyncio.Handle(callback, args, self, context)
         self._ready.append(handle)
         return handle
@@ -180,11 +195,18 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def create_task(  # type: ignore[override]
         self,
         coro: Coroutine[Any, Any, T],
-        *,
-        name: str | None = None,
-        context: Context | None = None,
+        **options: Any,  # noqa: ANN401  those of `asyncio.Task` in the running Python
     ) -> asyncio.Task[T]:
-        task: asyncio.Task[T] = NumberedTask(coro, loop=self, name=name, context=context)
+        """As asyncio's, but a task factory does not reach the nodes, which are other processes."""
+        context = options.get("context")
+        if self._task_factory is not None:
+            process = process_in(context)
+            if process is None or process in self.application_processes:
+                if self._task_factory is not _EAGER_TASK_FACTORY:
+                    return super().create_task(coro, **options)
+                options.setdefault("eager_start", True)  # its own tasks would hash by address
+        options["context"] = context
+        task: asyncio.Task[T] = NumberedTask(coro, loop=self, **options)
         return task
 
     def create_future(self) -> asyncio.Future[Any]:

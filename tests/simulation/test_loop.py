@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 from chaos.simulation.loop import SimulationStuck, VirtualLoop, simulate
 from chaos.simulation.process import Process, ProcessDied
 from chaos.simulation.seal import Escaped
+from tests.simulation.applications.signatures import assert_takes_the_same
 
 
 def test_an_hour_passes_at_once() -> None:
@@ -139,6 +140,89 @@ def test_sets_of_tasks_and_futures_keep_their_order() -> None:
     tasks, futures = simulate(main)
     assert tasks == simulate(main)[0]
     assert sorted(tasks) == futures == list(range(50))
+
+
+# -- what asyncio's loop offers ------------------------------------------------------------------
+
+
+def test_each_overridden_method_takes_all_that_asyncios_does():
+    overridden = [
+        name
+        for name, method in vars(VirtualLoop).items()
+        if callable(method) and hasattr(asyncio.BaseEventLoop, name) and name != "__init__"
+    ]
+    assert {"create_task", "call_at", "sock_recv"} < set(overridden)
+    for name in overridden:
+        assert_takes_the_same(getattr(VirtualLoop, name), getattr(asyncio.BaseEventLoop, name))
+
+
+async def order_of_starts(**options):
+    ran = []
+
+    async def work():
+        ran.append("task")
+
+    try:
+        task = asyncio.get_running_loop().create_task(coroutine := work(), name="job", **options)
+    except TypeError:
+        coroutine.close()
+        return "refused"
+    ran.append("creator")
+    await task
+    return ran, task.get_name()
+
+
+@pytest.mark.parametrize("options", [{}, {"eager_start": True}, {"eager_start": False}], ids=str)
+@pytest.mark.parametrize("factory_name", ["no factory", "eager_task_factory"])
+def test_a_task_starts_when_asyncio_would_start_it(factory_name, options):
+    async def main(_=None):
+        asyncio.get_running_loop().set_task_factory(getattr(asyncio, factory_name, None))
+        return await order_of_starts(**options)
+
+    with contextlib.closing(asyncio.new_event_loop()) as real:
+        assert simulate(main) == real.run_until_complete(main())
+
+
+def test_eager_tasks_keep_their_order_in_a_set():
+    async def main(loop):
+        loop.set_task_factory(getattr(asyncio, "eager_task_factory", None))
+        tasks = {loop.create_task(asyncio.sleep(0, number)) for number in range(50)}
+        return await asyncio.gather(*tasks)
+
+    assert simulate(main) == list(range(50))
+
+
+def test_a_task_factory_makes_the_tasks_of_the_application_and_not_of_nodes():
+    made = []
+
+    def factory(loop, coroutine, **options):
+        made.append(asyncio.Task(coroutine, loop=loop, **options))
+        return made[-1]
+
+    async def main(loop):
+        loop.set_task_factory(factory)
+        await Process(loop, "n1").call(asyncio.sleep(1))
+        task = asyncio.create_task(asyncio.sleep(1), name="job")
+        assert made == [task]
+        assert task.get_name() == "job"
+        await task
+
+    simulate(main)
+
+
+def test_debug_mode_is_off_until_it_is_set(monkeypatch):
+    monkeypatch.setenv("PYTHONASYNCIODEBUG", "1")
+
+    async def main(loop):
+        assert not loop.get_debug()
+        loop.set_debug(True)
+        assert loop.get_debug()
+        with pytest.raises(TypeError):
+            loop.call_soon(main)
+        with pytest.raises(TypeError):
+            loop.call_later(1, main)
+
+    simulate(main)
 
 
 # -- the seal ------------------------------------------------------------------------------------
