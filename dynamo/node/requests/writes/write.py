@@ -146,8 +146,10 @@ class Write:
         self._notes = notes
         self._state = self._condition = b""
         # Whether the write is certainly stored nowhere: no failure so far has left that open, and
-        # no hint was kept.
+        # no hint was stored.
         self._is_definite = True
+        self._hints_awaited = 0
+        self._counts_own_copy = False
         self._bad_request: BadRequest | None = None
         self._error_if_quorum_lost: RequestError | None = None
         self._has_placement_changed = False
@@ -163,6 +165,19 @@ class Write:
     def acks(self) -> int:
         """Number of nodes that have stored the write."""
         return len(self._tally.good)
+
+    @property
+    def is_stored_nowhere(self) -> bool:
+        """Whether all nodes have surely refused it, and the copy that it was made from has too."""
+        return self._counts_own_copy and self._is_refused_by_all
+
+    @property
+    def _is_refused_by_all(self) -> bool:
+        return self._is_definite and self._is_settled and not self.acks
+
+    @property
+    def _is_settled(self) -> bool:
+        return self._tally.settled and not self._hints_awaited
 
     def check(self, state: bytes) -> None:
         """Before the start: if this node is a stand-in without space for the hint, replace it.
@@ -191,6 +206,7 @@ class Write:
     def start(self, state: bytes, *, stored_by: NodeId | None, condition: bytes = b"") -> None:
         """Ask all nodes except `stored_by`, which stores the write itself and calls `on_reply`."""
         self._state, self._condition = state, condition
+        self._counts_own_copy = stored_by is not None
         if self._notes is not None:
             self._note_start(self._notes)
         ctx, request = self._ctx, ReplicaPut(self._key, state, "", self.route.epoch, condition)
@@ -209,6 +225,7 @@ class Write:
         stored.
         """
         self._state, self._condition, self._began_s = state, condition, began_s
+        self._counts_own_copy = True
         for node in self._waiting.keys() & stored.keys():
             self._replies[node] = stored[node]
             self._tally.succeeded(node)
@@ -235,7 +252,7 @@ class Write:
         stands_in_for = self._waiting[node]
         if type(reply) is NoRoom and self._may_ask_again():
             self._no_space_retries += 1
-            self._is_definite = False
+            self._is_definite &= reply.definite
             self._ask(node, stands_in_for or NodeId(""))
             return
         if isinstance(reply, DynamoError) and self._waits_for_catch_up(node, reply):
@@ -265,14 +282,25 @@ class Write:
             tally.failed(node)
         if self._primaries_to_hint and tally.verdict is QuorumVerdict.MET:
             self._keep_collection_hints()
-        if not self.done.done():
-            verdict = tally.verdict
-            if verdict is QuorumVerdict.MET:
-                self.done.set_result(None)
-            # After a `BadRequest`, wait for all answers. The other nodes will probably refuse the
-            # write too, and only then is it certain that none has stored it.
-            elif verdict is QuorumVerdict.LOST and (tally.settled or self._bad_request is None):
-                self.done.set_exception(self._quorum_error())
+        self._conclude()
+
+    def _conclude(self) -> None:
+        if self.done.done():
+            return
+        verdict = self._tally.verdict
+        if verdict is QuorumVerdict.MET:
+            self.done.set_result(None)
+        elif verdict is QuorumVerdict.LOST and (self._is_settled or not self._expects_refusals()):
+            self.done.set_exception(self._quorum_error())
+
+    def _expects_refusals(self) -> bool:
+        """Whether the other nodes will probably refuse the write too, as invalid or too large.
+
+        The client then waits for them, since only then is it certain that none has stored it.
+        """
+        lacks_space = any(type(reply) is NoRoom for reply, _ in self._replies.values())
+        is_nowhere = self._is_definite and not self.acks
+        return self._bad_request is not None or (lacks_space and is_nowhere)
 
     def _waits_for_catch_up(self, node: NodeId, refusal: DynamoError) -> bool:
         """If a refusing primary is catching up, ask it again afterwards, and return True.
@@ -315,8 +343,7 @@ class Write:
         self.done.set_exception(PlacementPassed("the placement has changed"))
 
     def _quorum_error(self) -> RequestError:
-        tally = self._tally
-        definite = self._is_definite and tally.settled and not self.acks
+        tally, definite = self._tally, self._is_refused_by_all
         if definite and self._bad_request is not None:
             return self._bad_request
         if self._error_if_quorum_lost is not None:
@@ -387,7 +414,6 @@ class Write:
             self._check_free_space(primary, self._key, self._state)
         except StorageError:
             return
-        self._is_definite = False
         self._send_hint(primary, ReplicaPut(self._key, self._state, primary))
 
     def _keep_collection_hints(self) -> None:
@@ -397,7 +423,15 @@ class Write:
 
     def _send_hint(self, primary: NodeId, request: ReplicaPut | StoreCollectionHint) -> None:
         self._ctx.counters.hints_kept_by_coordinator += 1
-        kept = _ignore if self._notes is None else self._notes.hints(primary)
+        note = _ignore if self._notes is None else self._notes.hints(primary)
+
+        def kept(node: NodeId, reply: Done | DynamoError) -> None:
+            note(node, reply)
+            self._hints_awaited -= 1
+            self._is_definite &= isinstance(reply, DynamoError) and reply.definite
+            self._conclude()
+
+        self._hints_awaited += 1
         self._send(self._ctx.me, request, self._ctx.config.replica_timeout_s, kept)
 
     def account(self) -> QuorumTrace:
