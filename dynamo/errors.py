@@ -137,7 +137,25 @@ class CommitFailed(StorageError):
 
 
 class NoRoom(CommitFailed):
-    """A batch exceeded the free disk space, a quota or LMDB's map size. Later batches may fit."""
+    """A batch exceeded the free disk space, a quota or LMDB's map size. Later batches may fit.
+
+    Only the store that made the batch knows whether its content went anywhere else (`if_unused`).
+
+    Attributes:
+        may_be_logged: the disk filled while the batch was written to the log, so a restart may
+            still find it there.
+    """
+
+    may_be_logged = False
+
+
+def if_unused(error: StorageError | None) -> StorageError | None:
+    """The outcome of a commit whose content nothing else has used: lack of space is definite."""
+    if type(error) is not NoRoom or error.may_be_logged:
+        return error
+    refusal = NoRoom(*error.args)  # the batches of a group share their error
+    refusal.definite = True
+    return refusal
 
 
 class HintsFull(StorageError):

@@ -37,7 +37,7 @@ from dynamo.core.conflicts import is_live
 from dynamo.core.deaths import death_ms
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
 from dynamo.core.siblings import EMPTY, Siblings
-from dynamo.errors import NoRoom, StorageError
+from dynamo.errors import NoRoom, StorageError, if_unused
 from dynamo.storage.chunks.store import ChunkStore
 from dynamo.storage.collected import RecentlyCollected
 from dynamo.storage.companions import UNREAD, Companion, ObjectChange
@@ -74,10 +74,24 @@ The caller decides what is written and what it supersedes, see `Siblings.write`.
 """
 
 
-_Pending = tuple[bytes, list[OnCommit]]
+class _Followers(list[OnCommit]):
+    """The callbacks that wait for one commit.
+
+    Attributes:
+        is_used: one of its states was read before it was durable. So that state may be stored or
+            sent as part of a later one, even if this commit fails.
+    """
+
+    is_used = False
+
+    def tell(self, on_done: OnCommit, error: StorageError | None) -> None:
+        on_done(error if self.is_used else if_unused(error))
+
+
+_Pending = tuple[bytes, _Followers]
 """The newest state of a storage key (b"": it is being removed), and who waits for its commit."""
 
-_Awaited = dict[int, list[OnCommit]]
+_Awaited = dict[int, _Followers]
 """The commits to wait for, each as its list of callbacks, keyed by the list's `id`."""
 
 
@@ -159,8 +173,10 @@ class ObjectStore(ObjectReader):
         return (is_usual and self._states_at(storage_keys)) or map(self._newest, storage_keys)
 
     def _newest(self, storage_key: bytes) -> bytes:
-        pending = self._pending.get(storage_key)
-        return (self._committed(storage_key) or b"") if pending is None else pending[0]
+        if (pending := self._pending.get(storage_key)) is None:
+            return self._committed(storage_key) or b""
+        pending[1].is_used = True
+        return pending[0]
 
     def inspect(self, key: bytes) -> bytes | None:
         """Like `get`, and also repairs the key's entry in the table of large objects."""
@@ -179,9 +195,7 @@ class ObjectStore(ObjectReader):
         """A key's change in a batch. If there is none, add one that keeps the newest state."""
         change = batch.get(key)
         if change is None:
-            storage_key = self._storage_key(key)
-            pending = self._pending.get(storage_key)
-            held = (self._committed(storage_key) or b"") if pending is None else pending[0]
+            held = self._newest(storage_key := self._storage_key(key))
             change = batch[key] = ObjectChange(storage_key, key, held, held)
         return change
 
@@ -217,7 +231,7 @@ class ObjectStore(ObjectReader):
             is_newer = held and supersedes(incoming, held)
             change.after = incoming if is_newer else self._merged(key, held, incoming)
             held_bytes += len(held)
-        self._commit(batch.values(), on_done, awaited)
+        self._commit(batch.values(), on_done, awaited, may_be_definite=len(states) == 1)
 
     def _changes_if_range_empty(
         self, states: Sequence[tuple[bytes, bytes]]
@@ -258,7 +272,9 @@ class ObjectStore(ObjectReader):
         ):
             # Refuse a tombstone or expiring value before the commit. A failed commit would restart
             # the grace period after which the key is collected.
-            raise NoRoom("no room on the disk")
+            refusal = NoRoom("no room on the disk")
+            refusal.definite = True
+            raise refusal
         return incoming
 
     def _check_own_dots(self, theirs: Siblings, ours: Siblings) -> None:
@@ -314,7 +330,8 @@ class ObjectStore(ObjectReader):
             states.append(after)
             if size_bytes > _BATCH_BYTES_MAX:
                 break
-        self._commit(batch.values(), on_done, {})
+        # The second write of a key is sent with the first one in its state.
+        self._commit(batch.values(), on_done, {}, may_be_definite=len(states) <= len(batch))
         if self.on_written is not None:
             self.on_written(batch.keys())
         return states
@@ -441,13 +458,25 @@ class ObjectStore(ObjectReader):
 
     # -- commits ---------------------------------------------------------------------------------
 
-    def _commit(self, batch: Iterable[ObjectChange], on_done: OnCommit, awaited: _Awaited) -> None:
-        """Queue a batch, and call `on_done` when it and the `awaited` commits have ended."""
+    def _commit(
+        self,
+        batch: Iterable[ObjectChange],
+        on_done: OnCommit,
+        awaited: _Awaited,
+        *,
+        may_be_definite: bool = False,
+    ) -> None:
+        """Queue a batch, and call `on_done` when it and the `awaited` commits have ended.
+
+        With `may_be_definite`, nothing of the caller's states is stored unless this batch is.
+        """
         self._queue(batch, awaited)
         if not awaited:
             asyncio.get_running_loop().call_soon(on_done, None)
         elif len(awaited) > 1:
             on_done = _after_all(len(awaited), on_done)
+        elif may_be_definite:
+            on_done = partial(next(iter(awaited.values())).tell, on_done)
         for followers in awaited.values():
             followers.append(on_done)
 
@@ -479,7 +508,7 @@ class ObjectStore(ObjectReader):
                 and all(map(self._counts_as_removal, changes))
             ):
                 operations = RemovalBatch(operations)
-            followers: list[OnCommit] = []
+            followers = _Followers()
             on_queued = [companion.along(changes, operations) for companion in self._companions]
             if self._lost:
                 on_queued.append(self.unverified.along(changes, operations))

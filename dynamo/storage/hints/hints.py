@@ -20,7 +20,7 @@ from typing import Final, Literal, NamedTuple
 
 from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId, decode_key
-from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError
+from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError, if_unused
 from dynamo.storage.commits import fits_in_queue
 from dynamo.storage.engine import Engine, Operation, PutRow, Table
 from dynamo.storage.hints.hint_format import (
@@ -280,7 +280,9 @@ class HintStore(HintReader):
                 if before is not None:
                     self._on_change(before.key, 0)
             if batch.operations:
-                self._engine.commit(batch.operations, lambda error: self._end(batch, counts, error))
+                self._engine.commit(
+                    batch.operations, lambda error: self._end(batch, counts, if_unused(error))
+                )
         except (Overloaded, StorageError) as error:
             self._end(batch, self.counts, error)
         else:

@@ -373,3 +373,31 @@ async def test_a_batch_holds_only_a_few_large_states_at_a_time():
     assert await told.error() is None
     assert all(value(b"y") in texts(opened.store.get(name)) for name in names)
     assert opened.engine.commit_counts.batches == batches + 2
+
+
+# -- lack of space -------------------------------------------------------------------------------
+
+
+async def test_a_write_or_merge_that_does_not_fit_is_definite():
+    opened, written, merged = Opened(), Told(), Told()
+    opened.engine.fail_next_commit(Fault.FULL)
+    encoded = write_one(opened.store, K, blind(b"1"), written)
+    assert (await written.error()).definite
+    opened.engine.fail_next_commit(Fault.FULL)
+    opened.store.merge(K, encoded, merged)
+    assert (await merged.error()).definite
+
+
+async def test_a_write_that_does_not_fit_is_not_definite_if_the_next_has_built_on_it():
+    opened, first = Opened(), Told()
+    opened.engine.fail_next_commit(Fault.FULL)
+    write_one(opened.store, K, blind(b"1"), first)
+    assert value(b"1") in texts(await opened.write(K, blind(b"2")))
+    assert not (await first.error()).definite
+
+
+async def test_two_writes_of_a_key_in_one_batch_are_not_definite():
+    opened, told = Opened(), Told()
+    opened.engine.fail_next_commit(Fault.FULL)
+    opened.store.write_batch([(K, blind(b"1")), (K, blind(b"2"))], told)
+    assert not (await told.error()).definite

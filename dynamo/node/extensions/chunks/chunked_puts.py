@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.ids import NodeId
-from dynamo.errors import ChunksMissing, DynamoError, Overloaded
+from dynamo.errors import ChunksMissing, DynamoError, NoRoom, Overloaded
 from dynamo.node.calls import DONE, Send, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
@@ -138,6 +138,7 @@ class ChunkedPuts:
                 with suppress(Overloaded):
                     self._tasks.spawn(self._follow(node, key, timeout_s), "a head after its chunks")
                     self._deferred_heads.add((node, key))
+            error.definite |= type(error) is NoRoom  # chunks have no effect without their head
             return error.with_traceback(None)
         return None
 

@@ -96,12 +96,14 @@ class LogWriter:
     Attributes:
         position: names the generation that is being written.
         end: the offset of its next frame.
+        has_failed_frame: the write of a frame at `end` has failed, so that frame may be there.
     """
 
     def __init__(self, store: Path, position: CheckpointPosition, *, sync: bool) -> None:
         """Begin at the start of the generation that `position` names."""
         self.position = position
         self.end = BLOCK_BYTES
+        self.has_failed_frame = False
         self._end_before = 0
         self._files: list[int] = []
         # O_DSYNC: one system call a frame, so the interpreter's lock is taken back once.
@@ -144,10 +146,11 @@ class LogWriter:
         self._grow(turn, end + (BLOCK_BYTES if use_spare else _SPARE_BYTES))
         if not use_spare:  # the disk may be full before the other file gets its first frame
             self._grow(1 - turn, _SPARE_BYTES)
+        self.has_failed_frame = True
         _write(self._files[turn], data, self.end)
         if self._needs_flush:
             flush(self._files[turn])
-        self.end = end
+        self.end, self.has_failed_frame = end, False
 
     def rotate(self) -> None:
         """Begin the next generation. It overwrites the one before the current."""

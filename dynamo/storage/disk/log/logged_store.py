@@ -208,7 +208,8 @@ class LoggedStore:
             if any(taken):
                 log.append(encode_body(taken), use_spare=True)
         except NoRoom as error:
-            return [error] * len(batches)
+            refusal, errors = error, [error] * len(batches)
+        refusal.may_be_logged = log.has_failed_frame
         return errors
 
     def _adds_data(self, batch: Batch) -> bool:

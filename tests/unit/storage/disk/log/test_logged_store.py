@@ -9,12 +9,12 @@ from contextlib import closing
 import lmdb
 import pytest
 
-from dynamo.errors import NoRoom, Overloaded, StartupError, StorageError
+from dynamo.errors import NoRoom, Overloaded, StartupError, StorageError, if_unused
 from dynamo.storage.disk import lmdb_copy
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_store import CheckpointPosition, LmdbStore
-from dynamo.storage.disk.log import checkpoint
+from dynamo.storage.disk.log import checkpoint, log_files
 from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log
 from dynamo.storage.disk.log.logged_store import LogLimits
@@ -224,6 +224,24 @@ async def test_a_log_that_no_longer_fits_is_read_and_deletes_let_it_in(store):
         await write(engine, [60], size=25_000)
         await engine.close()
     assert await numbers_in(store) == list(range(40, 61))
+
+
+@pytest.mark.parametrize("is_in_frame", [False, True])
+async def test_lack_of_space_is_definite_unless_the_log_may_have_the_frame(
+    store, monkeypatch, is_in_frame
+):
+    def refuse(*_):
+        raise NoRoom("no room on the disk")
+
+    engine = LmdbEngine(store, log_limits=RESTLESS)
+    await write(engine, [0])
+    with monkeypatch.context() as patch:
+        patch.setattr(LmdbStore, "write", refuse)
+        patch.setattr(*((log_files, "_write") if is_in_frame else (LogWriter, "_grow")), refuse)
+        error = await committed(engine, PutRow(OBJECTS, b"0001", b"more"))
+    assert type(error) is NoRoom
+    assert if_unused(error).definite is not is_in_frame
+    await engine.close()
 
 
 def test_the_first_delete_in_the_second_file_needs_no_space_on_the_disk(store):

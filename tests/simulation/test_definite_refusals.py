@@ -1,0 +1,98 @@
+"""A write that lacks space is definite exactly if no copy, hint or later write has it."""
+
+import asyncio
+
+import pytest
+
+from chaos.simulation.world import Options, unhurried, until
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.ids import Bucket, Key
+from dynamo.core.values import Value
+from dynamo.errors import OutOfSpace
+from dynamo.storage.memory_engine import Fault
+from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.scenario import in_world
+
+pytestmark = pytest.mark.simulation
+
+BUCKET = Bucket(b"default", b"b")
+KEY = Key(*BUCKET, b"k")
+
+
+def story(nodes):
+    def run(told):
+        async def scenario(world):
+            await world.start_all()
+            await asyncio.sleep(1)
+            await told(world)
+
+        options = unhurried(Options(nodes=nodes, partitions=8))
+        in_world(1, options, scenario, excused=["a write could not be stored"])
+
+    return run
+
+
+def surprise(world, names, commits=20):
+    """The next commits do not fit, although the nodes measure free space."""
+    for name in names:
+        for _ in range(commits):
+            world.node(name).stores.engine.fail_next_commit(Fault.FULL)
+
+
+async def refusal_of_put(world, node):
+    with pytest.raises(OutOfSpace) as raised:
+        await world.ask(
+            node, lambda api: api.objects.put(KEY, Value(body=b"v"), None, NO_OPTIONS, 9)
+        )
+    return raised.value
+
+
+@pytest.mark.parametrize(("nodes", "down"), [(1, 0), (3, 0), (3, 1), (5, 0)])
+def test_a_put_that_no_disk_takes_is_definite(nodes, down):
+    @story(nodes)
+    async def _(world):
+        await world.call("n1", lambda n: n.bucket_properties.change(BUCKET, {"w": 1, "dw": 1}))
+        await asyncio.sleep(2)
+        running = world.names[: nodes - down]
+        for name in world.names[nodes - down :]:
+            world.crash(name)
+            await until(lambda name=name: name not in world.node("n1").view.reachable, within_s=30)
+        for name in running:
+            world.machines[name].disk.full = True
+        for name in running * 2:
+            assert (await refusal_of_put(world, name)).definite
+        assert not holders(world, KEY)
+
+
+@pytest.mark.parametrize("command", ["SET k v", "INCR k", "HSET k f v", "RPUSH k v", "DEL k"])
+def test_a_command_that_no_disk_takes_gets_oom(command):
+    @story(3)
+    async def _(world):
+        await redis(world, "n1", "INCR k" if command == "DEL k" else "DEL k")
+        before = await redis(world, "n1", "EXISTS k")
+        await asyncio.sleep(1)
+        surprise(world, world.names)
+        [reply] = await redis(world, "n1", command)
+        assert reply.startswith("OOM")
+        await asyncio.sleep(20)
+        assert await redis(world, "n2", "EXISTS k") == before
+
+
+@pytest.mark.parametrize("rank", [0, 1, 2])
+def test_a_put_that_one_disk_takes_is_not_definite(rank):
+    @story(3)
+    async def _(world):
+        nodes = primaries(world.node("n1"), KEY)
+        surprise(world, {*nodes} - {nodes[rank]})
+        assert not (await refusal_of_put(world, nodes[0])).definite
+
+
+def test_a_put_that_only_a_hint_keeps_is_not_definite():
+    @story(3)
+    async def _(world):
+        first, *others = primaries(world.node("n1"), KEY)
+        surprise(world, [first], commits=1)
+        surprise(world, others)
+        assert not (await refusal_of_put(world, first)).definite
+        assert holders(world, KEY) == {first}
