@@ -6,76 +6,39 @@ clock at the C level, which also covers `datetime.now`. The other functions are 
 modules, and in each module that has imported them by name.
 """
 
-import os
 import random
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from functools import lru_cache
+from functools import lru_cache, partial
+from types import BuiltinFunctionType
 from typing import Any, Final
 
 import time_machine
 
+from chaos.simulation.interception import Handler, Site, intercepted
+from chaos.simulation.seal import GUARDED_SITES, SHARED_GENERATOR_METHODS
 from chaos.simulation.world import EPOCH_MS, World
 
 _UPTIME_S: Final = 1000.0
 """The initial value of the simulated monotonic clocks. Not 0, which code often uses for "never"."""
 
-_current_simulation = threading.local()
-
-
-def _replacement(
-    original: Callable[..., Any], simulated: Callable[..., object]
-) -> Callable[..., object]:
-    """A function that calls `simulated` during a simulation, and `original` otherwise.
-
-    It decides at each call, because a module that is imported during a simulation may keep a
-    reference to this function after the simulation has ended.
-    """
-
-    def stand_in(*args: object) -> object:
-        return simulated(*args) if hasattr(_current_simulation, "loop") else original(*args)
-
-    return stand_in
-
-
-def _now_s() -> float:
-    return float(_UPTIME_S + _current_simulation.loop.time())
-
-
 _CLOCKS: Final = ("monotonic", "perf_counter", "process_time")
-_SIMULATED_FUNCTIONS: Final[dict[Any, Callable[..., object]]] = {
-    **{getattr(time, name): _now_s for name in _CLOCKS},
-    **{getattr(time, f"{name}_ns"): lambda: int(_now_s() * 1e9) for name in _CLOCKS},
-    os.urandom: lambda size: _current_simulation.rng.randbytes(size),
+_KEYS_OF_BUILTINS: Final = {
+    **{("time", name + unit): f"time.{name}{unit}" for name in _CLOCKS for unit in ("", "_ns")},
+    ("posix", "urandom"): "os.urandom",
 }
-_REPLACEMENTS: Final = {
-    id(real): _replacement(real, ours) for real, ours in _SIMULATED_FUNCTIONS.items()
-}
+"""By module and name, the functions that are also replaced where they were imported by name."""
 
-# (owner, name, value) of the functions to install where `seal.py` has put guards that raise. For
-# `random` these are the original functions, since the simulation seeds their shared generator.
-_UNGUARDED_FUNCTIONS: Final[list[tuple[object, str, object]]] = [
-    *((time, name, getattr(time, name)) for name in ("time", "time_ns")),
-    *((random, name, getattr(random, name)) for name in random.__all__),
-    *(
-        (time, real.__name__, _REPLACEMENTS[id(real)])
-        for real in _SIMULATED_FUNCTIONS
-        if real is not os.urandom
-    ),
-    (os, "urandom", _REPLACEMENTS[id(os.urandom)]),
-    (random, "_urandom", _REPLACEMENTS[id(os.urandom)]),
-]
-_ORIGINAL_SEED_METHOD: Final = random.Random.seed
+_SHARED_GENERATOR: Final[random.Random] = random._inst  # type: ignore[attr-defined]
 
 _TEST_RUNNERS: Final = ("_pytest", "pytest", "xdist", "execnet")
 
 
 @contextmanager
 def replaced(owner: object, name: str, value: object) -> Iterator[None]:
-    """Set an attribute until the block ends."""
+    """Set an attribute until the block ends. For modules and classes there is `intercepted`."""
     own = vars(owner)
     was_own, before = name in own, own.get(name)
     setattr(owner, name, value)
@@ -92,18 +55,13 @@ def replaced(owner: object, name: str, value: object) -> Iterator[None]:
 def simulated_time_and_randomness(world: World) -> Iterator[None]:
     """Inside the block, this thread's clocks and randomness come from the simulation `world`."""
     rng = world.rng("application")
-
-    def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:  # noqa: ANN401
-        _ORIGINAL_SEED_METHOD(generator, rng.getrandbits(64) if a is None else a, version)
-
+    handlers = _make_handlers(world, rng)
+    sites = [site for site in GUARDED_SITES if site.key in handlers]
+    sites += [site for site in _imported_by_name(len(sys.modules)) if site.name in vars(site.owner)]
     with ExitStack() as undo:
-        for owner, name, value in (*_UNGUARDED_FUNCTIONS, *_imported_by_name(len(sys.modules))):
-            undo.enter_context(replaced(owner, name, value))
-        undo.enter_context(replaced(random.Random, "seed", seed))
-        undo.enter_context(replaced(_current_simulation, "loop", world.loop))
-        undo.enter_context(replaced(_current_simulation, "rng", rng))
-        undo.callback(random.setstate, random.getstate())
-        random.seed(rng.getrandbits(64))
+        undo.enter_context(intercepted(sites, handlers))
+        undo.callback(_SHARED_GENERATOR.setstate, _SHARED_GENERATOR.getstate())
+        _SHARED_GENERATOR.seed(rng.getrandbits(64))
         wall = undo.enter_context(time_machine.travel(0, tick=False))
         undo.enter_context(
             replaced(wall, "time_ns", lambda: EPOCH_MS * 10**6 + int(world.true_s() * 1e9))
@@ -111,12 +69,38 @@ def simulated_time_and_randomness(world: World) -> Iterator[None]:
         yield
 
 
+def _make_handlers(world: World, rng: random.Random) -> dict[str, Handler]:
+    def now_s(_: object) -> float:
+        return float(_UPTIME_S + world.loop.time())
+
+    def seed(
+        original: Callable[..., None], generator: random.Random, a: object = None, version: int = 2
+    ) -> None:
+        original(generator, rng.getrandbits(64) if a is None else a, version)
+
+    def draw(name: str, _: object, /, *args: object, **options: object) -> Any:  # noqa: ANN401
+        return getattr(_SHARED_GENERATOR, name)(*args, **options)
+
+    return {
+        **{f"time.{name}": now_s for name in _CLOCKS},
+        **{f"time.{name}_ns": lambda _: int(now_s(_) * 1e9) for name in _CLOCKS},
+        # time-machine answers these two, whoever has patched `time.time`.
+        "time.time": lambda _: time.clock_gettime(time.CLOCK_REALTIME),
+        "time.time_ns": lambda _: time.clock_gettime_ns(time.CLOCK_REALTIME),
+        **{f"random.{name}": partial(draw, name) for name in SHARED_GENERATOR_METHODS},
+        "random.Random.seed": seed,
+        "random.SystemRandom": lambda _, size: rng.randbytes(size),
+        "os.urandom": lambda _, size: rng.randbytes(size),
+    }
+
+
 @lru_cache(1)
-def _imported_by_name(_modules_count: int) -> list[tuple[object, str, object]]:
+def _imported_by_name(_modules_count: int) -> list[Site]:
     return [
-        (module, name, _REPLACEMENTS[id(value)])
+        Site(module, name, key)
         for module_name, module in list(sys.modules.items())
         if type(module) is type(sys) and not module_name.startswith(_TEST_RUNNERS)
         for name, value in vars(module).items()
-        if id(value) in _REPLACEMENTS
+        if type(value) is BuiltinFunctionType
+        and (key := _KEYS_OF_BUILTINS.get((value.__module__, value.__name__)))
     ]

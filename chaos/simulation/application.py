@@ -13,6 +13,7 @@ an address outside the simulation, raises `Escaped`.
 
 import asyncio
 import errno
+import operator
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -25,6 +26,7 @@ from aiohttp.resolver import ThreadedResolver
 
 from chaos.simulation.ambient import replaced, simulated_time_and_randomness
 from chaos.simulation.connection import End, Host, Tap
+from chaos.simulation.interception import Handler, Site, intercepted
 from chaos.simulation.process import Process, process_in
 from chaos.simulation.sockets import SimulatedServer, SocketInfo
 from chaos.simulation.world import World
@@ -38,7 +40,13 @@ CLIENT: Final = "client"
 _LOOPBACK: Final = "127.0.0.1"
 _LOCAL_HOST_NAMES: Final = frozenset({_LOOPBACK, "localhost", "::1", "0.0.0.0", "::", "", None})
 _SOCKET_IO: Final = ("connect", "connect_ex", "accept", "sendto")
-_ORIGINAL_SOCKET_INIT: Final = socket.socket.__init__
+_LOOP_METHODS: Final = (
+    "create_connection",
+    "create_server",
+    "getaddrinfo",
+    "sock_connect",
+    "run_in_executor",
+)
 
 _host_name: ContextVar[str] = ContextVar("host", default=CLIENT)
 
@@ -89,16 +97,20 @@ class Application:
         self,
         protocol_factory: ProtocolFactory,
         host: str | None = None,
-        port: int | str = 0,
+        port: int | str | None = None,
         *,
         sock: socket.socket | None = None,
         ssl: object = None,
-        **_: object,
+        local_addr: tuple[str, int] | None = None,
+        all_errors: bool = False,
+        **_: object,  # these tune TLS, or choose among a host's addresses, and it has only one
     ) -> tuple[End, asyncio.BaseProtocol]:
+        if local_addr and local_addr[1]:
+            raise self._world.loop.seal.refuse("a connection with a port in local_addr")
         if sock is not None:
             host, port = self._addresses.get(sock, ("an open socket", 0))
             sock.close()
-        port, tap = int(port), None
+        port, tap = int(port or 0), None
         if host in _LOCAL_HOST_NAMES and port in self._servers and not ssl:
             address = Address(self._servers[port].name, port)
         elif host is not None and host in self._world.machines and not ssl:
@@ -109,9 +121,11 @@ class Application:
             raise self._world.loop.seal.refuse(f"a {'TLS ' * bool(ssl)}connection to {host}:{port}")
         try:
             end = await self._world.network.connect(self._host(), address, protocol_factory)
-        except BaseException:
+        except BaseException as error:
             if tap:
                 tap.closed()
+            if all_errors and isinstance(error, OSError):
+                raise ExceptionGroup("create_connection failed", [error]) from None
             raise
         end.tap = tap
         end.set_extra_info("socket", SocketInfo(end.get_extra_info("sockname"), address))
@@ -125,84 +139,92 @@ class Application:
         *,
         sock: socket.socket | None = None,
         ssl: object = None,
-        **_: object,
+        reuse_port: bool | None = None,
+        start_serving: bool = True,
+        **_: object,  # these tune TLS or a kernel's socket, or choose among a host's addresses
     ) -> SimulatedServer:
         if ssl:
             raise self._world.loop.seal.refuse("a server with TLS")
         if sock is not None:
             port = self._addresses.get(sock, Address("", 0)).port
             sock.close()
+        if reuse_port and self._is_in_use(int(port or 0)):
+            raise self._world.loop.seal.refuse("a second server on one port, with reuse_port")
         port = self._free_port(int(port or 0))
         self._servers[port] = self._host()
-        return SimulatedServer(self._host(), Address(_LOOPBACK, port), protocol_factory)
+        server = SimulatedServer(self._host(), Address(_LOOPBACK, port), protocol_factory)
+        if start_serving:
+            await server.start_serving()
+        return server
+
+    def _is_in_use(self, port: int) -> bool:
+        return port in self._servers and port in self._servers[port].listening
 
     def _free_port(self, wanted: int) -> int:
-        if wanted in self._servers and wanted in self._servers[wanted].listening:
+        if self._is_in_use(wanted):
             raise OSError(errno.EADDRINUSE, f"port {wanted} is in use")
         return wanted or self._world.network.host(CLIENT).next_port()
 
     async def getaddrinfo(
-        self, host: str | bytes | None, port: int | str | None, **_: object
+        self, host: str | bytes | None, port: int | str | None, *, type: int = 0, **_: object
     ) -> list[tuple[Any, ...]]:
         name = host.decode() if isinstance(host, bytes) else host
         address = (_LOOPBACK if name in _LOCAL_HOST_NAMES else name, int(port or 0))
+        if type == socket.SOCK_DGRAM:
+            return [(socket.AF_INET, socket.SOCK_DGRAM, socket.IPPROTO_UDP, "", address)]
         return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", address)]
 
     async def sock_connect(self, sock: socket.socket, address: tuple[Any, ...]) -> None:
         self._addresses[sock] = Address(*address[:2])  # `create_connection` connects later
 
     def run_in_executor(
-        self, _executor: object, work: Callable[..., object], *args: object
+        self, executor: object, func: Callable[..., object], *args: object
     ) -> asyncio.Future[object]:
         """Run a node's function inline, since it only computes. Applications get no threads."""
         process = process_in(None)
         if process is None or process.name not in self._world.machines:
             raise self._world.loop.seal.refuse("a thread")
         done = self._world.loop.create_future()
-        done.set_result(work(*args))
+        done.set_result(func(*args))
         return done
 
-    def replacements(self) -> Iterator[tuple[object, str, object]]:
-        """The patches that redirect networking to the simulation, as (owner, attribute, value)."""
-        loop = self._world.loop
-        for method in (
-            self.create_connection,
-            self.create_server,
-            self.getaddrinfo,
-            self.sock_connect,
-            self.run_in_executor,
-        ):
-            yield loop, method.__name__, method
+    # -- replacements for the functions that bypass the loop -------------------------------------
 
-        def bind(sock: socket.socket, address: tuple[Any, ...]) -> None:
+    def handlers(self) -> dict[Site, Handler]:
+        """What redirects sockets and resolvers to the simulation."""
+
+        def bind(_: object, sock: socket.socket, address: tuple[Any, ...]) -> None:
             self._addresses[sock] = Address(_LOOPBACK, self._free_port(address[1]))
 
-        yield socket.socket, "__init__", _ORIGINAL_SOCKET_INIT
-        yield socket.socket, "bind", bind
-        yield socket.socket, "listen", lambda *_: None
-        yield socket.socket, "getsockname", lambda sock: self._addresses.get(sock, (_LOOPBACK, 0))
-        for name in _SOCKET_IO:
-            yield (
-                socket.socket,
-                name,
-                loop.seal.guard(f"socket.{name}", getattr(socket.socket, name)),
-            )
-        # Replace the two resolvers that bypass the loop's `getaddrinfo`: `NameResolver` uses
-        # threads, and aiohttp's default prefers aiodns.
-        yield (
-            NameResolver,
-            "resolve",
-            lambda _, *args, **kw: ThreadedResolver().resolve(*args, **kw),
-        )
-        yield aiohttp.connector, "DefaultResolver", ThreadedResolver
+        of_sockets: dict[str, Handler] = {
+            "bind": bind,
+            "listen": lambda *_: None,
+            "getsockname": lambda _, sock: self._addresses.get(sock, (_LOOPBACK, 0)),
+            **{name: self._world.loop.seal.guard(f"socket.{name}") for name in _SOCKET_IO},
+        }
+        return {
+            Site(socket.socket, "__init__", "socket.socket"): operator.call,
+            **{
+                Site(socket.socket, name, f"socket.{name}"): one for name, one in of_sockets.items()
+            },
+            # `NameResolver` uses threads, and aiohttp's default prefers aiodns.
+            Site(NameResolver, "resolve", "NameResolver.resolve"): (
+                lambda _, _self, *args, **options: ThreadedResolver().resolve(*args, **options)
+            ),
+            Site(aiohttp.connector, "DefaultResolver", "aiohttp.DefaultResolver"): (
+                lambda _, *args, **options: ThreadedResolver(*args, **options)
+            ),
+        }
 
 
 @contextmanager
 def application(world: World) -> Iterator[Application]:
     """Inside the block, this thread uses the simulation's network, clocks and randomness."""
     app = Application(world)
+    handlers = app.handlers()
     with ExitStack() as undo:
         undo.enter_context(simulated_time_and_randomness(world))
-        for owner, name, value in app.replacements():
-            undo.enter_context(replaced(owner, name, value))
+        undo.enter_context(intercepted(handlers, {site.key: handlers[site] for site in handlers}))
+        for name in _LOOP_METHODS:
+            undo.enter_context(replaced(world.loop, name, getattr(app, name)))
         yield app

@@ -19,9 +19,12 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from types import FrameType
 from typing import Any
+
+from chaos.simulation import interception
+from chaos.simulation.interception import Handler, Site, intercepted
 
 # These may ask: a log record carries a time of its own, and Hypothesis measures the collector.
 _TRUSTED = frozenset({"logging", "hypothesis"})
@@ -42,6 +45,23 @@ _CLOCK_NAMES = (
     "process_time_ns",
     "sleep",
 )
+
+SHARED_GENERATOR_METHODS = tuple(name for name in random.__all__ if name.islower())
+"""The functions of `random`: methods of one hidden generator, which anybody may have moved."""
+
+GUARDED_SITES = (
+    *(Site(time, name, f"time.{name}") for name in _CLOCK_NAMES),
+    *(Site(random, name, f"random.{name}") for name in SHARED_GENERATOR_METHODS),
+    Site(random.Random, "seed", "random.Random.seed"),
+    Site(os, "urandom", "os.urandom"),
+    Site(random, "_urandom", "random.SystemRandom"),
+    Site(threading.Thread, "start", "threading.Thread.start"),
+    Site(socket.socket, "__init__", "socket.socket"),
+    Site(socket, "getaddrinfo", "socket.getaddrinfo"),
+    Site(subprocess.Popen, "__init__", "subprocess.Popen"),
+)
+
+_OWN_FILES = (__file__, interception.__file__)
 
 
 class Escaped(Exception):
@@ -64,7 +84,6 @@ class Seal:
 
     def __init__(self) -> None:
         self.escapes: list[Escaped] = []
-        self._thread = threading.get_ident()
 
     def refuse(self, what: str) -> Escaped:
         """Remember and return the error to raise."""
@@ -77,23 +96,13 @@ class Seal:
         if self.escapes:
             raise self.escapes[0]
 
-    def guard(self, what: str, original: Callable[..., Any]) -> Callable[..., Any]:
-        """`original` for other threads and trusted callers, an error for everybody else."""
+    def guard(self, what: str) -> Handler:
+        """A handler that calls the original for trusted callers, and refuses everybody else."""
 
-        def guarded(*args: object, **options: object) -> object:
-            if threading.get_ident() != self._thread or _package(_asker()) in _TRUSTED:
+        def guarded(original: Callable[..., Any], /, *args: object, **options: object) -> object:
+            if _package(_asker()) in _TRUSTED:
                 return original(*args, **options)
             raise self.refuse(what)
-
-        return guarded
-
-    def guard_unseeded(self, original: Callable[..., Any]) -> Callable[..., Any]:
-        """`Random.seed` that refuses to seed itself from the operating system."""
-
-        def guarded(rng: random.Random, a: object = None, version: int = 2) -> object:
-            if a is not None:
-                return original(rng, a, version)
-            return self.guard("random.Random() without a seed", original)(rng)
 
         return guarded
 
@@ -102,39 +111,24 @@ class Seal:
 def sealed() -> Iterator[Seal]:
     """Inside the block, real clocks, randomness, sockets and threads raise in this thread."""
     seal = Seal()
-    with ExitStack() as undo:
 
-        def replace(owner: object, name: str, replacement: Callable[..., Any]) -> None:
-            undo.callback(setattr, owner, name, getattr(owner, name))
-            setattr(owner, name, replacement)
+    def seed(
+        original: Callable[..., Any], rng: random.Random, a: object = None, version: int = 2
+    ) -> object:
+        if a is not None:
+            return original(rng, a, version)
+        return seal.guard("random.Random() without a seed")(original, rng)
 
-        for owner, name, what in _guarded_functions():
-            replace(owner, name, seal.guard(what, getattr(owner, name)))
-        replace(random.Random, "seed", seal.guard_unseeded(random.Random.seed))
+    guards = {site.key: seal.guard(site.key) for site in GUARDED_SITES}
+    with intercepted(GUARDED_SITES, guards | {"random.Random.seed": seed}, are_guards=True):
         yield seal
 
 
-def _guarded_functions() -> Iterator[tuple[object, str, str]]:
-    for name in _CLOCK_NAMES:
-        yield time, name, f"time.{name}"
-    # The module's functions are methods of one hidden generator that anybody may have moved.
-    shared = random.random.__self__  # type: ignore[attr-defined]
-    for name in random.__all__:
-        if getattr(getattr(random, name), "__self__", None) is shared:
-            yield random, name, f"random.{name}"
-    yield os, "urandom", "os.urandom"
-    yield random, "_urandom", "random.SystemRandom"
-    yield threading.Thread, "start", "threading.Thread.start"
-    yield socket.socket, "__init__", "socket.socket"
-    yield socket, "getaddrinfo", "socket.getaddrinfo"
-    yield subprocess.Popen, "__init__", "subprocess.Popen"
-
-
 def _asker() -> FrameType:
-    """The innermost frame that belongs neither to this file nor to a carrier."""
+    """The innermost frame that belongs neither to the seal nor to a carrier."""
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
-        if frame.f_code.co_filename != __file__ and _package(frame) not in _CARRIERS:
+        if frame.f_code.co_filename not in _OWN_FILES and _package(frame) not in _CARRIERS:
             return frame
         frame = frame.f_back
     return sys._getframe(1)

@@ -38,12 +38,14 @@ class SimulatedServer(asyncio.AbstractServer):
         self._host, self._port = host, address.port
         self._loop = asyncio.get_running_loop()
         self._closed = asyncio.Event()
-        host.listening[address.port] = factory
+        self._factory = factory
+        self._is_serving = False
 
     def close(self) -> None:
-        if self.is_serving():
+        if self._is_serving:
             del self._host.listening[self._port]
-            self._closed.set()
+        self._is_serving = False
+        self._closed.set()
 
     def close_clients(self) -> None:
         for end in self._host.ends:
@@ -56,12 +58,15 @@ class SimulatedServer(asyncio.AbstractServer):
         return self._loop
 
     def is_serving(self) -> bool:
-        return not self._closed.is_set()
+        return self._is_serving
 
     async def start_serving(self) -> None:
-        """Do nothing, since the server accepts connections from its creation."""
+        if not self._closed.is_set():
+            self._host.listening[self._port] = self._factory
+            self._is_serving = True
 
     async def serve_forever(self) -> None:
+        await self.start_serving()
         try:
             await self._closed.wait()
         finally:

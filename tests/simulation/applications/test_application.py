@@ -26,6 +26,7 @@ from chaos.simulation.loop import simulate
 from chaos.simulation.seal import Escaped
 from chaos.simulation.world import EPOCH_MS, Options, World
 from dynamo import Client
+from tests.simulation.applications.signatures import assert_takes_the_same
 
 
 def in_application(program, seed=0):
@@ -89,6 +90,67 @@ def test_an_application_serves_its_own_clients():
             writer.close()
         with pytest.raises(ConnectionRefusedError):
             await asyncio.open_connection("127.0.0.1", 8080)
+
+    in_application(program)
+
+
+def test_each_redirected_method_of_the_loop_takes_all_that_asyncios_does():
+    async def program(world, app):
+        names = [name for name in vars(world.loop) if hasattr(asyncio.BaseEventLoop, name)]
+        assert "create_connection" in names
+        for name in names:
+            theirs = getattr(asyncio.BaseEventLoop, name).__get__(world.loop)
+            assert_takes_the_same(getattr(world.loop, name), theirs)
+
+    in_application(program)
+
+
+def test_the_options_of_servers_and_connections_are_honoured():
+    async def program(world, app):
+        loop = world.loop
+        server = await loop.create_server(asyncio.Protocol, port=8080, start_serving=False)
+        assert not server.is_serving()
+        with pytest.raises(ExceptionGroup) as caught:
+            await loop.create_connection(asyncio.Protocol, "localhost", 8080, all_errors=True)
+        assert isinstance(caught.value.exceptions[0], ConnectionRefusedError)
+        await server.start_serving()
+        await loop.create_connection(asyncio.Protocol, "localhost", 8080)
+        [(_, kind, *_)] = await loop.getaddrinfo("n1", 53, type=socket.SOCK_DGRAM)
+        assert kind == socket.SOCK_DGRAM
+
+    in_application(program)
+
+
+@pytest.mark.parametrize("option", ["local_addr", "reuse_port"])
+def test_an_option_that_is_not_simulated_is_refused_by_name(option):
+    async def program(world, app):
+        await world.loop.create_server(asyncio.Protocol, port=8080, reuse_port=True)
+        if option == "reuse_port":
+            await world.loop.create_server(asyncio.Protocol, port=8080, reuse_port=True)
+        await asyncio.open_connection("localhost", 8080, local_addr=("localhost", 8081))
+
+    with pytest.raises(Escaped, match=option):
+        in_application(program)
+
+
+def test_a_task_factory_makes_the_tasks_of_the_applications_servers_and_not_of_nodes():
+    made = []
+
+    def factory(loop, coroutine, **options):
+        made.append(coroutine.__qualname__)
+        return asyncio.Task(coroutine, loop=loop, **options)
+
+    async def hang_up(reader, writer):
+        writer.close()
+
+    async def program(world, app):
+        world.loop.set_task_factory(factory)
+        async with await asyncio.start_server(hang_up, "localhost", 8080):
+            reader, writer = await asyncio.open_connection("localhost", 8080)
+            await reader.read()
+            writer.close()
+        await asyncio.sleep(5)
+        assert made == [hang_up.__qualname__]
 
     in_application(program)
 

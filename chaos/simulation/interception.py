@@ -1,0 +1,95 @@
+"""Intercepts functions of other modules, for the thread and the time of one simulation.
+
+A replacement can outlive its simulation: a module imports it by name, or `monkeypatch` saves it and
+puts it back later. So it holds nothing of a simulation. At each call it looks for a handler of the
+calling thread, and is the original function if there is none.
+"""
+
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from types import FunctionType, MethodType
+from typing import Any, Final, NamedTuple
+from weakref import WeakKeyDictionary
+
+Handler = Callable[..., Any]
+"""Called with the original function, and then the arguments of the call."""
+
+
+class Site(NamedTuple):
+    """An attribute of a module or class, and the key of the handler for the function in it."""
+
+    owner: object
+    name: str
+    key: str
+
+
+class _ThreadHandlers(threading.local):
+    def __init__(self) -> None:
+        self.guards: Mapping[str, Handler] = {}
+        self.simulated: Mapping[str, Handler] = {}
+
+
+_handlers: Final = _ThreadHandlers()
+_originals: Final[WeakKeyDictionary[FunctionType, Callable[..., Any]]] = WeakKeyDictionary()
+
+
+@contextmanager
+def intercepted(
+    sites: Iterable[Site], handlers: Mapping[str, Handler], *, are_guards: bool = False
+) -> Iterator[None]:
+    """Inside the block, this thread's calls of the functions at `sites` go to `handlers`.
+
+    :param are_guards: the handlers apply only where no other block simulates the function.
+    """
+    table = "guards" if are_guards else "simulated"
+    with ExitStack() as undo:
+        undo.callback(setattr, _handlers, table, outer := getattr(_handlers, table))
+        setattr(_handlers, table, {**outer, **handlers})
+        for site in sites:
+            replacement = _make_replacement(site, is_guard=are_guards)
+            undo.callback(_restore, site, vars(site.owner).get(site.name), replacement)
+            setattr(site.owner, site.name, replacement)
+        yield
+
+
+def _make_replacement(site: Site, *, is_guard: bool) -> Callable[..., Any]:
+    original, key = _unwrap(getattr(site.owner, site.name)), site.key
+
+    def call(*args: object, **options: object) -> object:
+        handler = _handlers.simulated.get(key) or (is_guard and _handlers.guards.get(key))
+        return handler(original, *args, **options) if handler else original(*args, **options)
+
+    def call_without_self(_: str, /, *args: object, **options: object) -> object:
+        return call(*args, **options)
+
+    is_method = isinstance(site.owner, type)
+    function: Any = call if is_method else call_without_self
+    function.__name__ = function.__qualname__ = site.name
+    _originals[function] = original
+    # Like a built-in function, a bound method gets no `self` if a class keeps it as an attribute.
+    return call if is_method else MethodType(function, key)
+
+
+def _unwrap(value: Any) -> Any:  # noqa: ANN401
+    """The original of a replacement. Any other value is returned as it is."""
+    function = value.__func__ if type(value) is MethodType else value
+    return _originals.get(function, value) if type(function) is FunctionType else value
+
+
+def _restore(site: Site, before: object, replacement: object) -> None:
+    """Put back what was there, unless that is a patch which may have been undone meanwhile."""
+    own = vars(site.owner)
+    if before is None:
+        if site.name in own:
+            delattr(site.owner, site.name)
+    elif own.get(site.name) is replacement or _is_standard(_unwrap(before), site.name):
+        setattr(site.owner, site.name, before)
+
+
+def _is_standard(function: object, name: str) -> bool:
+    """Whether this is the standard library's function of that name."""
+    module = getattr(function, "__globals__", {}).get("__name__")
+    is_standard = type(function) is type(len) or module in sys.stdlib_module_names
+    return is_standard and name.endswith(function.__name__)  # type: ignore[attr-defined]
