@@ -11,7 +11,6 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
 
-import chaos
 import dynamo
 from chaos.errors import SettingError
 from chaos.search.cases import Case, Run
@@ -36,8 +35,12 @@ _TIMEOUT_MARGIN_S: Final = 120.0
 """Virtual time allowed beyond the test's timeout: for the nodes to start, and for a test that is
 slow to react to its cancellation."""
 
+LAB_FOLDER: Final = f"{Path(__file__).parents[1]}/"
+"""Not taken from `chaos.__file__`, which may be in a project's own package of that name."""
+
 _LIBRARIES: Final = (
-    *(str(Path(package.__file__ or "").parent) + "/" for package in (chaos, dynamo)),
+    LAB_FOLDER,
+    f"{Path(dynamo.__file__).parent}/",
     sysconfig.get_path("stdlib"),
     "<",
 )

@@ -58,6 +58,28 @@ async def test_no_list(dynamo_simulation): ...
 def test_blocking(dynamo_simulation): ...
 """
 
+LATER_TESTS = """
+import gc, time, weakref
+
+class Cycle:
+    def __init__(self):
+        self.itself = self
+
+kept = [Cycle()]
+
+async def test_simulated(dynamo_simulation, monkeypatch):
+    monkeypatch.setattr(time, "sleep", lambda seconds: None)
+    time.sleep(1)
+
+def test_sleep():
+    time.sleep(0)
+
+def test_collector():
+    reference = weakref.ref(kept.pop())
+    gc.collect()
+    assert reference() is None
+"""
+
 
 def pytest_in(directory, *arguments, plugins=(), **variables):
     """Its output. Only the named plugins are loaded besides this one."""
@@ -94,14 +116,9 @@ def test_it_works_beside_other_plugins(tmp_path, options):
     assert "chaos/" not in said
 
 
-def test_it_imports_nothing_of_the_store_until_it_is_used(tmp_path):
-    (tmp_path / "test_other.py").write_text(
-        "import sys\n"
-        "def test_other():\n"
-        "    ours = {m for m in sys.modules if m.startswith(('chaos', 'dynamo', 'aiohttp'))}\n"
-        "    assert ours == {'chaos', 'chaos.aliases', 'chaos.pytest_plugin'}\n"
-    )
-    assert "1 passed" in pytest_in(tmp_path)
+def test_later_tests_have_the_real_functions_and_a_working_collector(tmp_path):
+    (tmp_path / "test_it.py").write_text(LATER_TESTS)
+    assert "3 passed" in (said := pytest_in(tmp_path)), said
 
 
 def test_the_examples_find_each_mistake_and_replay_it_in_another_process(tmp_path):

@@ -1,0 +1,163 @@
+"""The plugin changes nothing in a project until one of its fixtures is used."""
+
+import os
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parents[3]
+
+PLAIN_TEST = "def test_plain(): ...\n"
+SIMULATED_TEST = """
+async def test_simulated(dynamo_simulation):
+    async with dynamo_simulation.client("n1") as client:
+        await client.bucket("b").put("k", b"v")
+"""
+
+OLD_PLUGGY = """
+import pytest
+
+def hookimpl(function=None, hookwrapper=False, tryfirst=False, trylast=False, new=pytest.hookimpl):
+    return new(function, hookwrapper=hookwrapper, tryfirst=tryfirst, trylast=trylast)
+
+pytest.hookimpl = hookimpl
+"""
+
+# Lets pytest see one distribution, whose entry point and files are those of the wheel.
+LAUNCHER = """
+import importlib.metadata, sys, pytest
+
+ours = importlib.metadata.Distribution.at(sys.argv.pop(1))
+importlib.metadata.distributions = lambda: [ours]
+sys.exit(pytest.main())
+"""
+
+
+@pytest.fixture
+def run_pytest(tmp_path):
+    """Runs pytest in a project with the given files, and returns its output."""
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    [(name, module)] = settings["project"]["entry-points"]["pytest11"].items()
+    wheel = settings["tool"]["hatch"]["build"]["targets"]["wheel"]
+    installed = {
+        "METADATA": "Name: dynamo-kv\nVersion: 1\n",
+        "entry_points.txt": f"[pytest11]\n{name} = {module}\n",
+        "RECORD": "".join(f"{package}/__init__.py,,\n" for package in wheel["packages"]),
+    }
+    info, project = tmp_path / "dynamo_kv-1.dist-info", tmp_path / "project"
+    write(info, installed)
+    write(tmp_path, {f"{package}/__init__.py": "" for package in wheel["packages"]})
+    path = os.pathsep.join(str(ROOT / folder) for folder in wheel["dev-mode-dirs"])
+
+    def run(files, *arguments, **variables):
+        write(project, files)
+        inherited = {key: value for key, value in os.environ.items() if "PYTEST" not in key}
+        done = subprocess.run(
+            [sys.executable, "-c", LAUNCHER, info, "-q", *arguments],
+            cwd=project,
+            env=inherited | {"PYTHONPATH": path, "COLUMNS": "200"} | variables,
+            capture_output=True,
+            text=True,
+        )
+        return done.stdout + done.stderr
+
+    return run
+
+
+def write(folder, files):
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+
+
+def test_it_imports_nothing_of_the_package_until_it_is_used(run_pytest):
+    test = """
+import sys
+
+def test_other(pytestconfig):
+    assert pytestconfig.pluginmanager.has_plugin("dynamo")
+    assert not {name for name in sys.modules if name.startswith(("chaos", "dynamo", "aiohttp"))}
+"""
+    assert "1 passed" in (said := run_pytest({"test_it.py": test})), said
+
+
+def test_pytest_does_not_rewrite_the_package(run_pytest):
+    test = """
+import chaos.errors, dynamo.errors
+
+def test_loaders():
+    for module in (chaos.errors, dynamo.errors):
+        assert type(module.__spec__.loader).__name__ == "SourceFileLoader"
+"""
+    assert "1 passed" in (said := run_pytest({"test_it.py": test})), said
+
+
+def test_an_old_pytest_runs_and_only_the_fixture_says_that_it_is_too_old(run_pytest):
+    files = {"old_pluggy.py": OLD_PLUGGY, "test_it.py": PLAIN_TEST + SIMULATED_TEST}
+    said = run_pytest(files, "-p", "old_pluggy")
+    assert "1 passed, 1 error" in said, said
+    assert "too old for the fixture dynamo_simulation" in said
+
+
+@pytest.mark.parametrize("mode", ["prepend", "importlib"])
+def test_the_fixture_works_in_a_projects_own_package_chaos(run_pytest, mode):
+    test = """
+import pytest
+from . import helpers
+
+@pytest.fixture
+def seen():
+    return []
+
+@pytest.mark.dynamo_faults(seeds=2, nodes=3, faults=["delay"])
+async def test_each_run_has_new_fixtures(dynamo_simulation, seen):
+    assert not seen
+    async with dynamo_simulation.client("n1") as client:
+        seen.append(await dynamo_simulation.under_faults(client.bucket("b").get("k")))
+"""
+    files = {"__init__.py": "", "helpers.py": "", "test_it.py": test + PLAIN_TEST}
+    files = {f"tests/chaos/{name}": text for name, text in files.items()}
+    said = run_pytest(files, f"--import-mode={mode}", PYTHONSAFEPATH="1")
+    assert "2 passed" in said, said
+
+
+@pytest.mark.parametrize("module", ["chaos/errors.py", "dynamo/tables.py"])
+def test_a_package_that_hides_ours_is_named_and_the_remedy_works(run_pytest, module):
+    folder = f"tests/{Path(module).parent}"
+    files = {f"{folder}/__init__.py": "", f"tests/{module}": ""}
+    said = run_pytest(files | {f"{folder}/test_it.py": PLAIN_TEST + SIMULATED_TEST})
+    assert "1 passed, 1 error" in said, said
+    assert f"{folder} hides it; rename that, or add an __init__.py" in said
+    assert "2 passed" in (said := run_pytest({"tests/__init__.py": ""})), said
+
+
+@pytest.mark.parametrize(
+    ("conftest", "options", "variables"),
+    [
+        ("", "-p chaos.pytest_plugin", {}),
+        ("", "-p chaos.pytest_plugin -p no:dynamo", {}),
+        ("", "-p dynamo", {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}),
+        ("pytest_plugins = ['chaos.pytest_plugin']", "", {}),
+        ("pytest_plugins = ['chaos.pytest_plugin']", "-p no:dynamo", {}),
+    ],
+)
+def test_it_can_be_loaded_by_name(run_pytest, conftest, options, variables):
+    files = {"conftest.py": conftest, "test_it.py": SIMULATED_TEST}
+    said = run_pytest(files, *options.split(), "--dynamo-seeds=1", **variables)
+    assert "1 passed" in said, said
+
+
+def test_it_can_be_turned_off(run_pytest):
+    said = run_pytest({"test_it.py": "def test_it(dynamo_cluster): ..."}, "-p", "no:dynamo")
+    assert "fixture 'dynamo_cluster' not found" in said
+
+
+def test_the_marker_without_the_fixture_fails(run_pytest):
+    said = run_pytest({"test_it.py": f"import pytest\n@pytest.mark.dynamo_faults\n{PLAIN_TEST}"})
+    assert "1 failed" in said, said
+    assert "needs the fixture dynamo_simulation" in said
