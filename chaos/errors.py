@@ -1,7 +1,7 @@
 """Why the lab could not do its work; each text says what to do about it.
 
     LabError
-    |-- ServerMissing    there is no Toxiproxy server, and none could be had
+    |-- ServerMissing    there is no Toxiproxy and none could be had, or the proxy server has died
     |-- MeshError        a change of the network was refused, or did not come about
     |-- ClusterError     the cluster under test does not start, or is lost
     |   `-- NodeLost     a node that was killed does not come back
@@ -18,7 +18,7 @@ class LabError(Exception):
 
 
 class ServerMissing(LabError):
-    """No Toxiproxy server; the text says how to get one."""
+    """No proxy server; the text says how to get one."""
 
 
 class MeshError(LabError):

@@ -31,7 +31,8 @@ from chaos.model.links import (
     steps,
 )
 from chaos.model.recording import Edge
-from chaos.toxiproxy.api import Api, ProxySpec, together
+from chaos.toxiproxy.api import Api, together
+from chaos.toxiproxy.messages import ProxySpec
 from chaos.toxiproxy.traffic import Carried, open_connections
 from dynamo.core.ids import Address, NodeId, is_node_id
 
@@ -60,7 +61,7 @@ class Route(NamedTuple):
 class Mesh:
     """Proxies between nodes, and between clients and nodes, on fixed ports.
 
-    Proxy names are unique, so several meshes can share a Toxiproxy server.
+    Proxy names are unique, so several meshes can share a proxy server.
 
     Attributes:
         links: all links.

@@ -39,7 +39,8 @@ from chaos.model.links import (
     timeout,
 )
 from chaos.model.recording import Probe
-from chaos.toxiproxy.api import Api, ProxySpec, together
+from chaos.toxiproxy.api import Api, together
+from chaos.toxiproxy.messages import ProxySpec
 from dynamo.core.ids import Address
 
 FRAME: Final = b"8 bytes."

@@ -1,4 +1,4 @@
-"""Applies the active faults to real node processes and to their Toxiproxy links."""
+"""Applies the active faults to real node processes and to their links."""
 
 from dataclasses import replace
 
@@ -33,10 +33,8 @@ async def apply_process_faults(node: NodeProcess, faults: ActiveFaults) -> None:
         node.resume()
 
 
-async def apply_link_faults(mesh: Mesh | None, faults: ActiveFaults) -> None:
+async def apply_link_faults(mesh: Mesh, faults: ActiveFaults) -> None:
     """Configure the proxy of every link to match the active faults."""
-    if mesh is None:
-        return
     toxics: dict[Link, list[Toxic]] = {}
     for way, fault in faults.faults_by_direction("delay").items():
         for link, stream in way.streams if fault.delay_ms else ():

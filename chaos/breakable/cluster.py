@@ -83,7 +83,7 @@ class Fault(Change):
 
 
 class BreakableCluster(FaultCalls[Fault]):
-    """The nodes n1, n2, ... behind Toxiproxy, which run inside `with` or `async with`.
+    """The nodes n1, n2, ... behind proxies, which run inside `with` or `async with`.
 
     A group of nodes is one string, such as "n1,n2". Several faults can be active at once. A fault
     or repair method returns when the nodes have noticed its change. Inside an event loop it returns
@@ -93,14 +93,21 @@ class BreakableCluster(FaultCalls[Fault]):
     `ClusterError` if the nodes have not noticed the change in time.
     """
 
-    def __init__(self, nodes: int = NODES_DEFAULT, *, data_dir: Path | str | None = None) -> None:
+    def __init__(
+        self,
+        nodes: int = NODES_DEFAULT,
+        *,
+        data_dir: Path | str | None = None,
+        say: Callable[[str], None] = lambda line: None,
+    ) -> None:
         """Describe the cluster, without starting it.
 
         The nodes' logs are kept in `data_dir`. An earlier cluster in that directory is deleted.
+        `say` gets a line for each step of the start, and one names the proxy server in use.
         """
         if type(nodes) is not int or nodes < 1:
             raise SettingError(f"`nodes` is a number from 1, not {nodes!r:.40}")
-        self._count, self._data_dir = nodes, data_dir
+        self._count, self._data_dir, self._say = nodes, data_dir, say
         self._running: tuple[ClusterControl, asyncio.AbstractEventLoop] | None = None
         self._stack: ExitStack | None = None
 
@@ -218,7 +225,13 @@ class BreakableCluster(FaultCalls[Fault]):
             main, loop = asyncio.current_task(), asyncio.get_running_loop()
             assert main is not None
             asyncio.wrap_future(stopping).add_done_callback(lambda _: main.cancel())
-            control = ClusterControl(Path(data_dir), nodes=self._count, fresh=True, for_tests=True)
+            control = ClusterControl(
+                Path(data_dir),
+                nodes=self._count,
+                fresh=True,
+                for_tests=True,
+                say_progress=self._say,
+            )
             async with control:
                 started.set_result((control, loop))
                 await asyncio.Future()

@@ -1,4 +1,4 @@
-"""Breaks and repairs real nodes behind Toxiproxy, for the demo, `exec` and `BreakableCluster`.
+"""Breaks and repairs real nodes behind proxies, for the demo, `exec` and `BreakableCluster`.
 
     async with ClusterControl(Path("data")) as control:
         print(await control.make(FaultSpec.parse("split n1,n2 n3,n4,n5")))
@@ -64,6 +64,7 @@ class ClusterControl:
         fresh: bool = False,
         for_tests: bool = False,
         say: Say = lambda line: None,
+        say_progress: Say = lambda line: None,
     ) -> None:
         """Describe the cluster. Starts nothing yet.
 
@@ -73,7 +74,8 @@ class ClusterControl:
             base_port: the HTTP port of n1; by default a free one.
             fresh: delete an earlier cluster in `data_dir`.
             for_tests: also put proxies between clients and nodes, and allow `reset`.
-            say: called with startup progress, and with the result line of each operation.
+            say: called with the result line of each operation.
+            say_progress: called with each step of the start, such as the choice of a proxy server.
         """
         self.data_dir = data_dir
         self.base_port = base_port or free_base_port((nodes or NODES_DEFAULT) + ADDED_NODES_MAX)
@@ -84,7 +86,7 @@ class ClusterControl:
             base_port=self.base_port,
             fresh=fresh,
             for_tests=for_tests,
-            say=say,
+            say=say_progress,
         )
         self._for_tests = for_tests
         self._say = say
@@ -94,8 +96,7 @@ class ClusterControl:
         self._added = 0
 
     async def __aenter__(self) -> Self:
-        running = await self._stack.enter_async_context(self._cluster_context)
-        self._local, self._mesh, self._no_toxiproxy = running
+        self._local, self._mesh = await self._stack.enter_async_context(self._cluster_context)
         return self
 
     async def __aexit__(self, *raised: Any) -> None:  # noqa: ANN401  passed on as it is
@@ -126,7 +127,7 @@ class ClusterControl:
         node, *more = self._named(name)
         if more:
             raise SettingError(f"an address is that of one node, not of {name}")
-        if self._for_tests and self._mesh is not None:
+        if self._for_tests:
             return str(self._mesh.dialled(Link(client, node.name)))
         return f"{HOST}:{node.config.http_port if client == 'http' else node.config.redis_port}"
 
@@ -145,7 +146,6 @@ class ClusterControl:
                 for node, fault in sorted(self._faults.faults_by_node(verb).items())
                 if fault.offset_s or verb != "clock"
             ],
-            no_toxiproxy=self._no_toxiproxy,
         )
 
     async def describe(self) -> str:
@@ -215,8 +215,6 @@ class ClusterControl:
     def _require_possible(self, fault: FaultSpec) -> None:
         if fault.verb == "lose-replies" and not self._for_tests:
             raise SettingError("the demo's clients reach the nodes directly, and lose no replies")
-        if self._mesh is None and fault.verb not in (*STOP_VERBS, "clock"):
-            raise ServerMissing(f"split, cut and delay are missing. {self._no_toxiproxy}")
         down = [name for name in fault.nodes if self.nodes[name].pid is None]
         if fault.verb == "pause" and down:
             raise SettingError(f"{down[0]} does not run, so it cannot pause; start it first")
@@ -308,8 +306,7 @@ class ClusterControl:
 
     async def _require_proxies(self) -> None:
         try:
-            if self._mesh is not None:
-                await self._mesh.states()
+            await self._mesh.states()
         except MeshError as error:
             raise ServerMissing(
                 f"the network between the nodes has failed ({error}); stop the cluster and start it"

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from aiohttp import web
 
 from chaos.breakable.control import ON_CHANGE_APPLIED, ClusterControl
-from chaos.errors import LabError, ServerMissing
+from chaos.errors import LabError
 from chaos.host.ports import HOST
 from chaos.model.verbs import FaultSpec
 from chaos.toxiproxy.getting import Say
@@ -89,9 +89,9 @@ class Execution:
         for number in _SIGNALS:
             asyncio.get_running_loop().add_signal_handler(number, self._on_signal, number, main)
         with tempfile.TemporaryDirectory("-dynamo") as directory, suppress(asyncio.CancelledError):
-            async with ClusterControl(Path(directory), nodes=nodes, for_tests=True) as control:
-                if missing := control.show().no_toxiproxy:
-                    raise ServerMissing(missing)
+            async with ClusterControl(
+                Path(directory), nodes=nodes, for_tests=True, say_progress=self._say
+            ) as control:
                 return await self._under_faults(control)
         return 128 + self._signal
 

@@ -31,14 +31,12 @@ class Situation(Struct, frozen=True, kw_only=True):
         cuts: (source, target), where nothing that the source sends reaches the target.
         delays: (source, target, milliseconds).
         others: a sentence for each wrong clock, and each node that loses replies.
-        no_toxiproxy: why links cannot be broken; empty if they can.
     """
 
     nodes: Mapping[str, ShownNode]
     cuts: Sequence[tuple[str, str]] = ()
     delays: Sequence[tuple[str, str, int]] = ()
     others: Sequence[str] = ()
-    no_toxiproxy: str = ""
 
     @property
     def sides(self) -> list[list[str]]:

@@ -1,4 +1,4 @@
-"""Starts a local cluster whose nodes reach each other through Toxiproxy."""
+"""Starts a local cluster whose nodes reach each other through proxies."""
 
 import asyncio
 import shutil
@@ -11,9 +11,10 @@ from typing import Final, NamedTuple
 
 from chaos.access.mesh import Mesh, NodePorts, Route
 from chaos.breakable.forked import forked_nodes
-from chaos.errors import MeshError, ServerMissing, SettingError
+from chaos.breakable.proxy_server import run_proxy_server
+from chaos.errors import SettingError
 from chaos.model.links import Link
-from chaos.toxiproxy.getting import Say, toxiproxy
+from chaos.toxiproxy.getting import Say
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import REDIS_PORT_OFFSET, RPC_PORT_OFFSET, LocalCluster
@@ -48,23 +49,23 @@ _INITIAL_DATA_DIR: Final = "empty"
 
 
 class ProxiedCluster(NamedTuple):
-    """A running cluster and its proxies. If `mesh` is None, `no_toxiproxy` gives the reason."""
+    """A running cluster and its proxies."""
 
     local: LocalCluster
-    mesh: Mesh | None
-    no_toxiproxy: str
+    mesh: Mesh
 
 
 @asynccontextmanager
 async def wired(
     data_dir: Path, *, nodes: int | None, base_port: int, fresh: bool, for_tests: bool, say: Say
 ) -> AsyncIterator[ProxiedCluster]:
-    """Run the nodes until the block ends. If there is no Toxiproxy, they connect directly.
+    """Run the nodes until the block ends.
 
     A cluster `for_tests` has proxies for its clients too, and `emptied` can reset it.
 
     Raises:
         SettingError, ConfigError, StartupError: the nodes cannot start.
+        ServerMissing, MeshError: their proxies cannot.
     """
     if nodes and nodes > NODES_MAX:
         raise SettingError(f"at most {NODES_MAX} nodes can be split; `dynamo up` runs more")
@@ -80,25 +81,18 @@ async def wired(
         Link("redis", name): Route(port) for name, port in zip(names, redis_ports, strict=True)
     }
     clients = CLIENTS if for_tests else ()
-    mesh: Mesh | None = None
 
     def through_mesh(config: NodeConfig) -> NodeConfig:
-        if mesh is None:
-            return config
         return replace(config, peer_addresses=mesh.peer_addresses(config.node_id))
 
     async with AsyncExitStack() as stack:
-        no_toxiproxy = ""
         forked = (
             await stack.enter_async_context(forked_nodes(directory.path)) if for_tests else None
         )
-        try:
-            api, _ = await stack.enter_async_context(toxiproxy(directory.path, say))
-            mesh = await stack.enter_async_context(
-                Mesh(api, ports, clients, clock_s=time.monotonic, routes=routes, avoid=redis_ports)
-            )
-        except (ServerMissing, MeshError) as error:
-            no_toxiproxy = str(error)
+        api = await stack.enter_async_context(run_proxy_server(directory.path, say))
+        mesh = await stack.enter_async_context(
+            Mesh(api, ports, clients, clock_s=time.monotonic, routes=routes, avoid=redis_ports)
+        )
         say(f"starting nodes in {data_dir}")
         async with LocalCluster(
             data_dir,
@@ -115,7 +109,7 @@ async def wired(
                     _copy_nodes, directory.path, directory.path / _INITIAL_DATA_DIR
                 )
                 await local.start()
-            yield ProxiedCluster(local, mesh, no_toxiproxy)
+            yield ProxiedCluster(local, mesh)
 
 
 async def emptied(local: LocalCluster) -> None:

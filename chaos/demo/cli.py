@@ -85,9 +85,9 @@ def demo(
 ) -> None:
     """Start a cluster that you can split, with a live page.
 
-    The nodes are real processes behind Toxiproxy, and their buckets keep siblings. Give the verbs
-    in a second terminal in the same directory. Each returns once the nodes have noticed, and says
-    what that means. A group of nodes is written as n1,n2.
+    The nodes are real processes behind Toxiproxy or a built-in relay, and their buckets keep
+    siblings. Give the verbs in a second terminal in the same directory. Each returns once the nodes
+    have noticed, and says what that means. A group of nodes is written as n1,n2.
     """
     if ctx.invoked_subcommand:
         if nodes or base_port or fresh:

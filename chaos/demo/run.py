@@ -35,13 +35,8 @@ def _first_steps(demo: Demo) -> Iterator[str]:
     yield f"\nWatch the cluster, and take the tour, at {demo.url}"
     names = list(demo.cluster.nodes)
     left, right = names[: len(names) // 2], names[len(names) // 2 :]
-    if missing := demo.cluster.show().no_toxiproxy:
-        yield f"\nThe verbs split, cut and delay are missing. {missing}"
     if not left:
         steps = ["demo add", f"gossip --node {names[0]}"]
-    elif missing:
-        put = f"put carts ann milk -w 1 --node {left[0]}"
-        steps = [f"demo kill {','.join(right)}", put, f"hints --node {left[0]}", "demo start"]
     else:
         steps = [
             f"demo split {','.join(left)} {','.join(right)}",

@@ -83,7 +83,9 @@ async def running_demo(
     say: Say = lambda line: None,
 ) -> AsyncIterator[Demo]:
     """Run a cluster and the demo's server, whose port is one below n1's, or else any free port."""
-    cluster = ClusterControl(data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=say)
+    cluster = ClusterControl(
+        data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=say, say_progress=say
+    )
     async with cluster:
         runner = web.AppRunner(_application(cluster), access_log=None, shutdown_timeout=_STOP_S_MAX)
         await runner.setup()

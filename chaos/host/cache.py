@@ -4,8 +4,19 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from chaos.errors import SettingError
+
 
 def cache_directory(environment: Mapping[str, str] = os.environ) -> Path:
-    """The lab's directory in the user's cache. It may not exist yet."""
+    """The lab's directory in the user's cache. It may not exist yet.
+
+    Raises:
+        SettingError: this user has no home directory, and names no other place.
+    """
     base = environment.get("XDG_CACHE_HOME") or "~/.cache"
-    return Path(base).expanduser() / "dynamo-chaos"
+    try:
+        return Path(base).expanduser() / "dynamo-chaos"
+    except RuntimeError:
+        raise SettingError(
+            "this user has no home directory for the cache: name a directory in $XDG_CACHE_HOME"
+        ) from None

@@ -17,17 +17,8 @@ from toxiproxy.api import APIConsumer
 from toxiproxy.exceptions import InvalidToxic, NotFound, ProxyExists
 
 from chaos.errors import MeshError
-from chaos.model.links import (
-    AddToxic,
-    ChangeToxic,
-    Enable,
-    LinkState,
-    RemoveToxic,
-    Step,
-    Stream,
-    Toxic,
-    ToxicKind,
-)
+from chaos.model.links import AddToxic, ChangeToxic, Enable, LinkState, RemoveToxic, Step
+from chaos.toxiproxy.messages import ProxyJson, ProxySpec, ToxicJson, VersionJson
 from dynamo.core.ids import Address
 
 CALL_S_MAX: Final = 15.0
@@ -46,39 +37,11 @@ _SENT: Final = re.compile(
 _T = TypeVar("_T")
 
 
-class ProxySpec(NamedTuple):
-    """A proxy to be made."""
-
-    name: str
-    listen: Address
-    upstream: Address
-
-
 class ProxyState(NamedTuple):
     """A proxy as the server reports it."""
 
     spec: ProxySpec
     state: LinkState
-
-
-class _ToxicJson(msgspec.Struct, frozen=True, kw_only=True):
-    name: str
-    type: ToxicKind
-    stream: Stream
-    toxicity: float
-    attributes: dict[str, int]
-
-
-class _ProxyJson(msgspec.Struct, frozen=True, kw_only=True):
-    name: str
-    listen: str
-    upstream: str
-    enabled: bool
-    toxics: list[_ToxicJson] = []
-
-
-class _VersionJson(msgspec.Struct, frozen=True, kw_only=True):
-    version: str
 
 
 class _Response(Protocol):
@@ -90,12 +53,16 @@ class _Response(Protocol):
 
 
 class Api:
-    """A client of the Toxiproxy server at `address`. Closing it leaves the server running.
+    """A client of the proxy server at `address`. Closing it leaves the server running.
 
     Every method raises `MeshError` if the server is unreachable, too slow, or refuses.
     """
 
-    def __init__(self, address: Address, *, call_s_max: float = CALL_S_MAX) -> None:
+    def __init__(
+        self, address: Address, *, name: str = "Toxiproxy", call_s_max: float = CALL_S_MAX
+    ) -> None:
+        """`name` is what errors call the server, which may also be the built-in relay."""
+        self._name = name
         self.address = address
         self._call_s_max = call_s_max
         self._consumer = cast(
@@ -117,12 +84,12 @@ class Api:
 
     async def version(self) -> str:
         """The server's version; `git` if it was built by `go install`."""
-        return _decoded(await self._get("/version"), _VersionJson).version
+        return _decoded(await self._get("/version"), VersionJson).version
 
     async def proxies(self) -> dict[str, ProxyState]:
         """All proxies, of others as well, with their toxics."""
-        found = _decoded(await self._get("/proxies"), dict[str, _ProxyJson])
-        return {name: _proxy_state(proxy) for name, proxy in found.items()}
+        found = _decoded(await self._get("/proxies"), dict[str, ProxyJson])
+        return {name: ProxyState(proxy.spec, proxy.state) for name, proxy in found.items()}
 
     async def populate(self, specs: Collection[ProxySpec]) -> None:
         """Make proxies, all in one call; all or none of them are there afterwards.
@@ -132,7 +99,9 @@ class Api:
         for spec in specs:
             _require_name(spec.name)
         try:
-            await self._post("/populate", [_json(spec) for spec in specs])
+            await self._post(
+                "/populate", [ProxyJson.from_spec(spec, LinkState()) for spec in specs]
+            )
         except MeshError:
             # It stops at the first that fails, and keeps those before.
             await self.delete({spec.name for spec in specs} & (await self.proxies()).keys())
@@ -143,7 +112,7 @@ class Api:
         _require_name(spec.name)
         if spec.name in await self.proxies():
             await self.delete([spec.name])
-        await self._post("/proxies", _json(spec))
+        await self._post("/proxies", ProxyJson.from_spec(spec, LinkState()))
 
     async def delete(self, names: Iterable[str]) -> None:
         """Remove proxies, with all their connections; those that are gone already are no error."""
@@ -163,9 +132,9 @@ class Api:
                 await self._post(home, {"enabled": enabled})
             case AddToxic(name, toxic):
                 _require_name(name)
-                await self._post(f"{home}/toxics", _toxic_json(name, toxic))
+                await self._post(f"{home}/toxics", ToxicJson.from_toxic(name, toxic))
             case ChangeToxic(name, toxic):
-                await self._post(f"{home}/toxics/{name}", _toxic_json(name, toxic))
+                await self._post(f"{home}/toxics/{name}", ToxicJson.from_toxic(name, toxic))
             case RemoveToxic(name):
                 await self._delete(f"{home}/toxics/{name}")
 
@@ -184,9 +153,8 @@ class Api:
         return await self._call(f"GET {path}", lambda: self._consumer.get(path, **self._options))
 
     async def _post(self, path: str, body: object) -> None:
-        await self._call(
-            f"POST {path}", lambda: self._consumer.post(path, json=body, **self._options)
-        )
+        options = self._options | {"json": msgspec.to_builtins(body)}
+        await self._call(f"POST {path}", lambda: self._consumer.post(path, **options))
 
     async def _delete(self, path: str) -> None:
         await self._call(f"DELETE {path}", lambda: self._consumer.delete(path, **self._options))
@@ -197,7 +165,7 @@ class Api:
         return {"timeout": self._call_s_max, "proxies": {"http": None, "all": None}}
 
     async def _call(self, what: str, call: Callable[[], _Response]) -> bytes:
-        said = f"Toxiproxy at {self.address}, {what}"
+        said = f"{self._name} at {self.address}, {what}"
         loop = asyncio.get_running_loop()
         try:
             # The library's own timeout starts anew with each byte that trickles in.
@@ -231,43 +199,6 @@ async def together() -> AsyncIterator[asyncio.TaskGroup]:
         while isinstance(first, BaseExceptionGroup):
             first = first.exceptions[0]
         raise first from None
-
-
-def _json(spec: ProxySpec) -> dict[str, object]:
-    return {
-        "name": spec.name,
-        "listen": str(spec.listen),
-        "upstream": str(spec.upstream),
-        "enabled": True,
-    }
-
-
-def _toxic_json(name: str, toxic: Toxic) -> dict[str, object]:
-    return {
-        "name": name,
-        "type": toxic.kind,
-        "stream": toxic.stream,
-        "toxicity": 1.0,
-        "attributes": dict(toxic.attributes),
-    }
-
-
-def _proxy_state(proxy: _ProxyJson) -> ProxyState:
-    return ProxyState(
-        ProxySpec(proxy.name, _address(proxy.listen), _address(proxy.upstream)),
-        LinkState(
-            enabled=proxy.enabled,
-            toxics={
-                toxic.name: Toxic(kind=toxic.type, stream=toxic.stream, attributes=toxic.attributes)
-                for toxic in proxy.toxics
-            },
-        ),
-    )
-
-
-def _address(text: str) -> Address:
-    host, _, port = text.rpartition(":")
-    return Address(host.strip("[]"), int(port) if port.isdecimal() else 0)
 
 
 def _require_name(name: str) -> None:

@@ -1,4 +1,4 @@
-"""Runs a Toxiproxy server as a child process, on a free port."""
+"""Runs Toxiproxy, or a server with its API, as a child process on a free port."""
 
 import asyncio
 import json
@@ -6,6 +6,7 @@ import mmap
 import os
 import re
 import secrets
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
@@ -18,7 +19,7 @@ from dynamo.core.ids import Address
 VERSION: Final = "2.12.0"
 """What the lab was made and measured with."""
 
-READY_S_MAX: Final = 10.0  # 10 ms is usual
+READY_S_MAX: Final = 30.0  # Toxiproxy usually takes 10 ms, and the relay 0.5 s
 
 _STOP_S_MAX: Final = 5.0
 _LOOK_S: Final = 0.01
@@ -37,19 +38,20 @@ TIED: Final = (
 _MODULE: Final = re.compile(rb"mod\tgithub\.com/Shopify/toxiproxy/v2\tv([0-9][^\t\n]*)")
 
 
-class ToxiproxyServer:
-    """A running server: `async with ToxiproxyServer(binary, directory) as server`.
+class ProxyServer:
+    """A running server: `async with ProxyServer(name, command, log_path) as server`.
 
     `api` and `version` are set inside the block. It logs to a file, because a full pipe blocks it.
     """
 
     api: Api
 
-    def __init__(self, binary: Path, directory: Path) -> None:
-        self.binary = binary
+    def __init__(self, name: str, command: Sequence[str], log_path: Path) -> None:
+        """`command` must take Toxiproxy's options `-host`, `-port` and `-config`."""
         self.version = ""
-        self.log_path = directory / "toxiproxy.log"
-        self._config_path = directory / "toxiproxy.json"
+        self.log_path = log_path
+        self._name, self._command = name, command
+        self._config_path = log_path.with_suffix(".json")
         self._process: asyncio.subprocess.Process | None = None
 
     @property
@@ -69,7 +71,7 @@ class ToxiproxyServer:
             await self._end()
             raise
         self.api.close()
-        self.api = Api(self.api.address)
+        self.api = Api(self.api.address, name=self._name)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -81,9 +83,8 @@ class ToxiproxyServer:
             self._config_path.write_text(json.dumps([_marker(mark)]))
             with self.log_path.open("ab") as log:
                 return await asyncio.create_subprocess_exec(
-                    *(*TIED, str(self.binary)),
-                    *("-host", HOST, "-port", str(port), "-proxy-metrics"),
-                    *("-config", str(self._config_path)),
+                    *(*TIED, *self._command),
+                    *("-host", HOST, "-port", str(port), "-config", str(self._config_path)),
                     stdin=asyncio.subprocess.PIPE,
                     stdout=log,
                     stderr=asyncio.subprocess.STDOUT,
@@ -91,7 +92,7 @@ class ToxiproxyServer:
                     start_new_session=True,  # Ctrl-C on a terminal is for us, not for it
                 )
         except OSError as error:
-            raise MeshError(f"cannot start {self.binary}: {error}") from error
+            raise MeshError(f"cannot start {self._name}: {error}") from error
 
     async def _until_ready(self, mark: str) -> None:
         try:
@@ -99,16 +100,14 @@ class ToxiproxyServer:
                 # The marker proxy shows that this is our server and not another on the same port.
                 while not await self._answers(mark):
                     if self.pid is None:
-                        raise MeshError(f"{self.binary} did not start: {self._last_words()}")
+                        raise MeshError(f"{self._name} did not start: {self._last_words()}")
                     await asyncio.sleep(_LOOK_S)
                 self.version = await self.api.version()
         except TimeoutError:
             raise MeshError(
-                f"{self.binary} does not answer at {self.api.address} after {READY_S_MAX:g} s:"
+                f"{self._name} does not answer at {self.api.address} after {READY_S_MAX:g} s:"
                 f" {self._last_words()}"
             ) from None
-        if self.version == "git":  # as `go install` leaves it
-            self.version = embedded_version(self.binary) or self.version
 
     async def _answers(self, mark: str) -> bool:
         with suppress(MeshError):
@@ -135,6 +134,20 @@ class ToxiproxyServer:
             with suppress(ProcessLookupError):
                 self._process.kill()
             await self._process.wait()
+
+
+class ToxiproxyServer(ProxyServer):
+    """A running Toxiproxy, which logs into `directory`."""
+
+    def __init__(self, binary: Path, directory: Path) -> None:
+        super().__init__("Toxiproxy", (str(binary), "-proxy-metrics"), directory / "toxiproxy.log")
+        self.binary = binary
+
+    async def __aenter__(self) -> Self:
+        await super().__aenter__()
+        if self.version == "git":  # as `go install` leaves it
+            self.version = embedded_version(self.binary) or self.version
+        return self
 
 
 def _marker(mark: str) -> dict[str, object]:

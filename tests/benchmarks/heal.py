@@ -15,14 +15,18 @@ import json
 import tempfile
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 
+from chaos.access.mesh import Mesh, NodePorts
+from chaos.breakable.proxy_server import relay_server
+from chaos.model.links import CutKind, split
 from dynamo.client.client import Client
+from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
 from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import free_base_port
-from tests.cluster.relays import Mesh
 
 QUIET_S = 20.0
 HEALING_S = 20.0
@@ -35,18 +39,27 @@ async def main() -> None:
     parser.add_argument("--rate", type=float, default=1500.0)
     options = parser.parse_args()
     base_port = free_base_port(5)
-    mesh = Mesh(5, rpc_base_port=base_port + RPC_PORT_OFFSET, relay_base_port=free_base_port(25))
-    await mesh.open()
+    ports = [
+        NodePorts(NodeId(f"n{i + 1}"), base_port + RPC_PORT_OFFSET + i, base_port + i)
+        for i in range(5)
+    ]
     with tempfile.TemporaryDirectory() as directory:
-        async with LocalCluster(
-            Path(directory) / "data", nodes=5, base_port=base_port, adjust=mesh.adjust
-        ) as cluster:
+        async with (
+            relay_server(Path(directory)) as relay,
+            Mesh(relay.api, ports, clock_s=time.monotonic) as mesh,
+            LocalCluster(
+                Path(directory) / "data",
+                nodes=5,
+                base_port=base_port,
+                adjust=lambda node: replace(node, peer_addresses=mesh.peer_addresses(node.node_id)),
+            ) as cluster,
+        ):
             await _bench(cluster, options.rate, 5.0, preload=True)
             _say("quiet", await _bench(cluster, options.rate, QUIET_S))
-            await mesh.cut([["n1", "n2"], ["n3", "n4", "n5"]])
+            await mesh.cut("halves", split([["n1", "n2"], ["n3", "n4", "n5"]]), CutKind.REFUSE)
             _say("cut", await _bench(cluster, options.rate, options.cut_s))
             tell(f"hints held at the heal: {await _sum(cluster, 'hints_held')}")
-            await mesh.heal()
+            await mesh.heal("halves")
             healed_s = time.monotonic()
             async with asyncio.TaskGroup() as group:
                 load = group.create_task(_bench(cluster, options.rate, HEALING_S))
@@ -56,7 +69,6 @@ async def main() -> None:
             tell(f"all replicas equal after {await _until_equal(cluster, healed_s):.1f} s")
             for figure in ("hints_delivered", "exchange_keys_pushed", "exchange_keys_pulled"):
                 tell(f"{figure}: {await _sum(cluster, f'{figure}_total')}")
-    await mesh.close()
 
 
 async def _bench(

@@ -1,15 +1,16 @@
-"""A Toxiproxy server for the tests: found, or got as a user of the lab gets it."""
+"""Proxy servers for the tests. Toxiproxy is found, or got as a user of the lab gets it."""
 
 import asyncio
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
 
+from chaos.breakable.proxy_server import CHOICES, relay_server
 from chaos.toxiproxy.api import Api
 from chaos.toxiproxy.getting import find_or_get
-from chaos.toxiproxy.server import ToxiproxyServer
+from chaos.toxiproxy.server import ProxyServer, ToxiproxyServer
 
 NOWHERE = "http://127.0.0.1:1"
 
@@ -29,3 +30,35 @@ async def toxiproxy(toxiproxy_bin: Path, tmp_path: Path) -> AsyncIterator[Api]:
     """A server of the test's own."""
     async with ToxiproxyServer(toxiproxy_bin, tmp_path / "toxiproxy") as server:
         yield server.api
+
+
+@pytest.fixture(params=CHOICES)
+def proxy_server(request: pytest.FixtureRequest, tmp_path: Path) -> ProxyServer:
+    """Toxiproxy and the built-in relay in turn, not yet started."""
+    if request.param == "relay":
+        return relay_server(tmp_path)
+    return ToxiproxyServer(request.getfixturevalue("toxiproxy_bin"), tmp_path)
+
+
+@pytest.fixture(scope="module")
+def shared_relay(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProxyServer]:
+    """One relay for a file of tests, since it takes half a second to start."""
+    server = relay_server(tmp_path_factory.mktemp("relay"))
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        yield runner.run(server.__aenter__())
+        runner.run(server.__aexit__())
+    assert server.log_path.read_text() == ""  # it logs only what went wrong
+
+
+@pytest.fixture(params=CHOICES)
+def _running_api(request: pytest.FixtureRequest) -> Api:
+    if request.param == "relay":
+        return request.getfixturevalue("shared_relay").api
+    return request.getfixturevalue("toxiproxy")
+
+
+@pytest.fixture
+async def proxy_api(_running_api: Api) -> Api:
+    """Toxiproxy and the built-in relay in turn, without the proxies of earlier tests."""
+    await _running_api.delete(await _running_api.proxies())
+    return _running_api

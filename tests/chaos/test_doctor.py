@@ -32,6 +32,8 @@ async def test_a_server_that_is_none_is_named_with_what_it_said(
     fake.chmod(0o755)
     monkeypatch.setenv("TOXIPROXY_BIN", str(fake))
     monkeypatch.setenv("TOXIPROXY_URL", NOWHERE)
+    monkeypatch.setenv("PATH", "")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(fake))  # no directory, so nothing can be installed
     *_, last = await examine(print)
     assert (last.name, last.passed) == ("Toxiproxy", False)
     assert "I am something else" in last.said

@@ -30,7 +30,8 @@ from chaos.model.links import (
     split,
 )
 from chaos.model.recording import Edge
-from chaos.toxiproxy.api import Api, ProxySpec
+from chaos.toxiproxy.api import Api
+from chaos.toxiproxy.messages import ProxySpec
 from dynamo.core.ids import Address, NodeId
 from tests.cluster.harness import eventually
 
@@ -128,8 +129,8 @@ async def toxify(mesh, name, links, *toxics):
 
 
 @pytest.fixture
-async def net(toxiproxy: Api) -> AsyncIterator[Network]:
-    async with network(toxiproxy) as made:
+async def net(proxy_api: Api) -> AsyncIterator[Network]:
+    async with network(proxy_api) as made:
         yield made
 
 
@@ -319,7 +320,7 @@ async def test_a_stall_of_replies_that_nobody_awaits_any_more_ends_at_once(net: 
 
 
 async def test_an_edge_begins_before_the_first_request_and_ends_after_the_last_reply(
-    toxiproxy: Api, monkeypatch: pytest.MonkeyPatch
+    proxy_api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ticks = itertools.count()
     taken: list[int] = []
@@ -331,7 +332,7 @@ async def test_an_edge_begins_before_the_first_request_and_ends_after_the_last_r
         taken.append(next(ticks))
 
     monkeypatch.setattr(Api, "apply", noted)
-    async with network(toxiproxy, clock_s=lambda: float(next(ticks))) as net:
+    async with network(proxy_api, clock_s=lambda: float(next(ticks))) as net:
         edge = await net.mesh.cut("pair", between(N1, N2), CutKind.DROP)
     assert edge == Edge(from_s=min(taken) - 1.0, until_s=max(taken) + 1.0)
     assert len(taken) == 8
@@ -351,56 +352,56 @@ async def test_a_change_that_does_not_come_about_is_an_error(
         await net.mesh.cut("halves", split(([N1, N2], [N3, N4])) | between(N1, N2), CutKind.DROP)
 
 
-async def test_a_proxy_that_somebody_else_removed_is_an_error(net: Network, toxiproxy: Api) -> None:
-    name = next(name for name in await toxiproxy.proxies() if name.endswith("n3~n1"))
-    await toxiproxy.delete([name])
+async def test_a_proxy_that_somebody_else_removed_is_an_error(net: Network, proxy_api: Api) -> None:
+    name = next(name for name in await proxy_api.proxies() if name.endswith("n3~n1"))
+    await proxy_api.delete([name])
     with pytest.raises(MeshError, match="n3>n1"):
         await net.mesh.cut("pair", between(N1, N2), CutKind.REFUSE)
 
 
-async def test_the_proxies_of_others_are_left_alone(toxiproxy: Api) -> None:
+async def test_the_proxies_of_others_are_left_alone(proxy_api: Api) -> None:
     theirs = ProxySpec("theirs", Address(HOST, *free_ports(1)), Address(HOST, 1))
     slow = AddToxic("slow", latency(UP, 5))
-    await toxiproxy.create(theirs)
-    await toxiproxy.apply("theirs", slow)
-    before = await toxiproxy.proxies()
-    async with network(toxiproxy) as net:
+    await proxy_api.create(theirs)
+    await proxy_api.apply("theirs", slow)
+    before = await proxy_api.proxies()
+    async with network(proxy_api) as net:
         await net.mesh.cut("pair", between(N1, N2), CutKind.REFUSE)
         await net.mesh.reset()
-    assert await toxiproxy.proxies() == before
+    assert await proxy_api.proxies() == before
 
 
-async def test_nothing_is_left_of_a_mesh_whose_user_failed(toxiproxy: Api) -> None:
-    before = await toxiproxy.proxies()
+async def test_nothing_is_left_of_a_mesh_whose_user_failed(proxy_api: Api) -> None:
+    before = await proxy_api.proxies()
 
     async def fail() -> None:
-        async with network(toxiproxy) as net:
+        async with network(proxy_api) as net:
             await net.mesh.cut("pair", between(N1, N2), CutKind.STALL)
             raise RuntimeError("an experiment's own")
 
     with pytest.raises(RuntimeError, match="an experiment's own"):
         await fail()
-    assert await toxiproxy.proxies() == before
+    assert await proxy_api.proxies() == before
 
 
 async def test_a_bypassed_link_ignores_every_fault_and_the_mesh_does_not_notice(
-    toxiproxy: Api,
+    proxy_api: Api,
 ) -> None:
-    async with network(toxiproxy, bypassed=[Link(N1, N3)]) as net:
+    async with network(proxy_api, bypassed=[Link(N1, N3)]) as net:
         await net.mesh.cut("halves", split(([N1, N2], [N3, N4])), CutKind.DROP)
         assert await net.reached() == {(N1, N2), (N2, N1), (N3, N4), (N4, N3), (N1, N3)}
 
 
-async def test_what_does_not_exist_is_refused(net: Network, toxiproxy: Api) -> None:
+async def test_what_does_not_exist_is_refused(net: Network, proxy_api: Api) -> None:
     with pytest.raises(SettingError, match="no fault 'b'"):
         await net.mesh.heal("b")
     with pytest.raises(SettingError, match="n1>n9"):
         await toxify(net.mesh, "wan", [Link(N1, "n9")], latency(UP, 5))
     for nodes, clients in (([N1, N1], []), ([N1], ["n1"]), ([NodeId("a/b")], [])):
         with pytest.raises(SettingError):
-            Mesh(toxiproxy, [NodePorts(n, 1, 2) for n in nodes], clients, clock_s=float)
+            Mesh(proxy_api, [NodePorts(n, 1, 2) for n in nodes], clients, clock_s=float)
     with pytest.raises(SettingError, match="n1>n9"):
-        Mesh(toxiproxy, [NodePorts(N1, 1, 2)], clock_s=float, bypassed=[Link(N1, "n9")])
+        Mesh(proxy_api, [NodePorts(N1, 1, 2)], clock_s=float, bypassed=[Link(N1, "n9")])
 
 
 @pytest.mark.linux

@@ -32,7 +32,6 @@ SIDES = ["n1", "n2"], ["n3", "n4", "n5"]
 async def demo(tmp_path_factory):
     data = tmp_path_factory.mktemp("demo") / "data"
     async with running_demo(data, nodes=5, base_port=free_base_port(12)) as demo:
-        assert not demo.cluster.show().no_toxiproxy
         yield demo
 
 
@@ -269,12 +268,3 @@ async def test_wrong_requests_are_refused_with_a_reason(tab):
     ]:
         answer = await post(tab, path, **body)
         assert (answer.status, list(await answer.json())) == (400, ["error"]), body
-
-
-async def test_without_toxiproxy_the_page_says_what_is_missing(tab):
-    state = await (await tab.page.request.get(f"{tab.url}/page/state")).json()
-    await tab.can("/page/state", state | {"no_toxiproxy": "It could not be downloaded."})
-    await tab.shows("without Toxiproxy. It could not be downloaded.")
-    await expect(tab.page.get_by_role("switch")).to_have_count(0)
-    await expect(tab.page.locator("header button")).to_have_text(["Add a node"])
-    await expect(tab.page.get_by_role("button", name="kill n1")).to_be_enabled()

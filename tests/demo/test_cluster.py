@@ -1,6 +1,7 @@
 """`BreakableCluster`, as the tests of an application use it."""
 
 import asyncio
+import re
 import socket
 from contextlib import suppress
 from urllib.parse import urlsplit
@@ -13,6 +14,8 @@ from redis.retry import Retry
 from chaos.breakable.cluster import BreakableCluster
 from chaos.errors import SettingError
 from dynamo import DynamoError
+from tests.demo.processes import processes_of
+from tests.demo.proxies import with_each_proxy
 
 pytestmark = pytest.mark.chaos
 
@@ -34,6 +37,14 @@ def redis_of(cluster, node, database=0):
     return redis.from_url(f"{cluster.redis_url(node)}/{database}", retry=Retry(NoBackoff(), 0))
 
 
+@with_each_proxy
+@pytest.mark.linux
+def test_the_fixture_runs_the_proxy_that_the_test_has_chosen(dynamo_cluster, proxy, tmp_path):
+    commands = b" ".join(processes_of(tmp_path.parent).values())
+    assert set(re.findall(r"/dynamo\d+/(toxiproxy|relay)\.json", commands.decode())) == {proxy}
+
+
+@with_each_proxy
 def test_blocks_nest_and_end_their_faults_also_after_an_error(dynamo_cluster):
     with dynamo_cluster.split("n1,n2") as said:
         assert "n1,n2 cut off from n3,n4,n5" in said
@@ -45,6 +56,7 @@ def test_blocks_nest_and_end_their_faults_also_after_an_error(dynamo_cluster):
     assert believed_up(dynamo_cluster, "n3") == ALL
 
 
+@with_each_proxy
 async def test_other_tasks_run_while_a_verb_is_awaited_and_meet_the_fault(dynamo_cluster):
     async def add(node, item):
         async with dynamo_cluster.client(node) as client:
@@ -66,6 +78,7 @@ async def test_other_tasks_run_while_a_verb_is_awaited_and_meet_the_fault(dynamo
         assert (await client.bucket("carts").get("ann", r=3)).value.body == b"tea"
 
 
+@with_each_proxy
 def test_a_request_whose_reply_is_lost_has_its_effect(dynamo_cluster):
     with redis_of(dynamo_cluster, "n1") as store, dynamo_cluster.sync_client("n1") as client:
         store.incr("paid")

@@ -6,8 +6,10 @@ import signal
 
 import pytest
 
+from chaos.host.ports import HOST, free_ports
 from tests.cluster.harness import dynamo, free_base_port
 from tests.demo.processes import processes_of, until_none_is_left
+from tests.demo.proxies import with_each_proxy
 
 pytestmark = [pytest.mark.chaos, pytest.mark.linux]
 
@@ -44,23 +46,31 @@ async def test_no_process_outlives_the_demo(tmp_path_factory, number):
     assert "no demo runs" in await typed("demo heal", status=1)
 
 
-async def test_once_toxiproxy_has_died_the_verbs_say_so_and_the_demo_stops_cleanly(tmp_path):
+@with_each_proxy
+async def test_once_its_proxy_has_died_the_verbs_say_so_and_the_demo_stops_cleanly(tmp_path, proxy):
     async with demo() as running:
         await running.says("Ctrl-C", within_s=240)
-        pid = next(pid for pid, line in processes_of(tmp_path).items() if b"-proxy-metrics" in line)
+        config = f"{proxy}.json".encode()
+        pid = next(pid for pid, line in processes_of(tmp_path).items() if config in line)
         os.killpg(os.getpgid(pid), signal.SIGKILL)
         for verb in ("show", "kill n1"):
-            assert "Toxiproxy" in await typed(f"demo {verb}", status=1)
+            assert f"{proxy} at" in (await typed(f"demo {verb}", status=1)).lower()
         assert await running.ends(signal.SIGINT) == 0
         assert await running.errors() == ""
 
 
-async def test_without_toxiproxy_it_serves_and_says_which_verbs_are_missing(monkeypatch):
-    monkeypatch.setenv("TOXIPROXY_BIN", "nowhere")
+@pytest.mark.parametrize("proxy", [""], indirect=True)
+async def test_without_toxiproxy_it_splits_through_the_relay(tmp_path, monkeypatch):
+    closed = f"http://{HOST}:{free_ports(1)[0]}"
+    variables = {"TOXIPROXY_BIN": "nowhere", "PATH": "", "XDG_CACHE_HOME": str(tmp_path)}
+    variables |= {"TOXIPROXY_URL": closed, "https_proxy": closed, "no_proxy": HOST}
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
     async with demo() as running:
-        await running.says(r"(?s)split, cut and delay are missing.*TOXIPROXY_BIN.*Ctrl-C")
+        await running.says(r"(?s)TOXIPROXY_BIN.*built-in relay.*chaos doctor.*Ctrl-C")
         # Another cluster may be on the default port, or in DYNAMO_NODES.
         assert not re.findall(r"  dynamo (?!demo|.*--node).*", running.said)
-        assert "TOXIPROXY_BIN" in await typed("demo split n1", status=1)
-        await typed("demo kill n2")
-        assert "cut off" not in await typed("demo show")
+        assert "n1 cut off" in await typed("demo split n1")
+        await typed("put carts ann milk --node n1", status=1)
+        assert await running.ends(signal.SIGKILL) == -signal.SIGKILL
+    await until_none_is_left(tmp_path)

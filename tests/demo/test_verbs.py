@@ -13,16 +13,17 @@ import pytest
 from chaos.demo.server import running_demo
 from chaos.model.verbs import FaultSpec
 from dynamo import TEXT, DynamoError, QuorumError
+from tests.demo.proxies import with_each_proxy
 from tests.search import sized
 
 pytestmark = pytest.mark.chaos
 
 
 @pytest.fixture
-async def demo(tmp_path):
+async def demo(tmp_path, proxy):
     async with running_demo(tmp_path / "data") as running:
-        assert running.cluster.show().no_toxiproxy == ""
         yield running
+    assert "Traceback" not in (tmp_path / "data" / f"{proxy}.log").read_text()
 
 
 async def send(demo, **request):
@@ -36,6 +37,7 @@ async def believed_up(cluster, node):
     return ",".join(member["node"] for member in members if member["opinion"] == "up")
 
 
+@with_each_proxy
 async def test_each_verb_has_its_effect_when_it_returns(demo):
     cluster = demo.cluster
     await cluster.make(FaultSpec.parse("cut n1 n3 --one-way"))
@@ -102,6 +104,9 @@ def drawn_verb(rng, names):
 
 
 @pytest.mark.timeout(1200)
+@pytest.mark.parametrize(
+    "proxy", ["toxiproxy", pytest.param("relay", marks=pytest.mark.thorough)], indirect=True
+)
 async def test_random_verbs_lose_no_acknowledged_write(demo, request):
     cluster, acknowledged = demo.cluster, set()
     rng = random.Random(request.config.getoption("seed") or 1)

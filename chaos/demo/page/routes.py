@@ -91,7 +91,6 @@ class _Page:
                 "groups": replace(situation, nodes=all_serving).sides,
                 "cuts": situation.cuts,
                 "delays": situation.delays,
-                "no_toxiproxy": situation.no_toxiproxy,
                 "owners": [nodes[0] for nodes in watch.table.replicas] if watch.table else [],
                 "key": watch.key,
                 "place": watch.place,

@@ -64,11 +64,10 @@ function controls(state) {
   const half = Math.floor(Object.keys(state.nodes).length / 2);
   const sides = twoSides(state, half).map(String);
   return [
-    !state.no_toxiproxy &&
-      half > 0 && [
-        button("Split", () => verb("split", { sides }), { class: "danger" }),
-        button("Heal", () => verb("heal")),
-      ],
+    half > 0 && [
+      button("Split", () => verb("split", { sides }), { class: "danger" }),
+      button("Heal", () => verb("heal")),
+    ],
     button("Add a node", () => verb("add")),
   ];
 }

@@ -24,7 +24,7 @@ export function ringPanel(state) {
   return h(
     "section.ring",
     h("h2", "Ring"),
-    !state.no_toxiproxy && h("p.tip", "Click a link to cut it"),
+    h("p.tip", "Click a link to cut it"),
     h(
       "svg",
       { viewBox: "-414 -414 828 828", role: "group", "aria-label": "Nodes and links" },
@@ -107,7 +107,7 @@ function link(state, source, target, places) {
   const isAcross = !state.groups.some(isThis);
   const isIdle = [source, target].some((name) => state.nodes[name].state !== "serving");
   const toggle = () => run(() => verb(cuts.length ? "heal" : "cut", { source, target }));
-  const controls = !state.no_toxiproxy && {
+  const controls = {
     role: "switch",
     tabindex: 0,
     "aria-label": `Link between ${source} and ${target}`,

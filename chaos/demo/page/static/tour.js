@@ -25,14 +25,6 @@ const STEPS = [
 const tour = { done: 0, caption: INVITATION, sides: null, found: null };
 
 export function tourPanel(state) {
-  if (state.no_toxiproxy) {
-    return h(
-      "p.missing",
-      { tabindex: 0 },
-      h("b", "No tour, splits or cuts without Toxiproxy. "),
-      state.no_toxiproxy,
-    );
-  }
   if (Object.keys(state.nodes).length < 2) return h("p.missing", "Add a node to take the tour.");
   const next = tour.done % STEPS.length;
   const [name, step] = STEPS[next];

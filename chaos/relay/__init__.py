@@ -1,0 +1,1 @@
+"""The built-in relay: a server with Toxiproxy's HTTP API that needs nothing but Python."""

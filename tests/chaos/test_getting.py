@@ -1,0 +1,298 @@
+"""Finding, downloading and building Toxiproxy, and the choice of the relay in its place."""
+
+import asyncio
+import hashlib
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from chaos.breakable import proxy_server
+from chaos.breakable.proxy_server import run_proxy_server
+from chaos.errors import ServerMissing, SettingError
+from chaos.host.ports import HOST, free_ports
+from chaos.toxiproxy import getting, installers
+from chaos.toxiproxy.api import Api
+from chaos.toxiproxy.getting import find, find_or_get
+from chaos.toxiproxy.installers import RELEASE_URL, Release, Route, RouteFailed
+from tests.chaos.test_toxiproxy import listening
+
+pytestmark = pytest.mark.chaos
+
+
+def closed_url() -> str:
+    return f"http://{HOST}:{free_ports(1)[0]}"
+
+
+@pytest.fixture(autouse=True)
+def without_internet(monkeypatch):
+    monkeypatch.setattr(installers, "RELEASE_URL", f"{closed_url()}/")
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+
+
+def heard(said: list[str]) -> str:
+    return " / ".join(said)
+
+
+def script(path, body):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{body}\n")
+    path.chmod(0o755)
+    return path
+
+
+# Finding and getting it
+
+
+def elsewhere(tmp_path: Path, **names: str) -> dict[str, str]:
+    """An environment in which there is no server."""
+    return {"PATH": "", "XDG_CACHE_HOME": str(tmp_path), "TOXIPROXY_URL": closed_url()} | names
+
+
+async def test_it_is_found_by_name_in_path_in_the_cache_and_where_it_runs(
+    toxiproxy_bin: Path, toxiproxy: Api, tmp_path: Path
+) -> None:
+    assert await find(print, elsewhere(tmp_path)) is None
+
+    named = await find(print, elsewhere(tmp_path, TOXIPROXY_BIN=str(toxiproxy_bin)))
+    assert named is not None
+    assert named.binary == toxiproxy_bin
+
+    running = await find(print, elsewhere(tmp_path, TOXIPROXY_URL=f"http://{toxiproxy.address}"))
+    assert running is not None
+    assert (running.binary, running.running) == (None, toxiproxy.address)
+
+    cached = getting.cached_path(elsewhere(tmp_path))
+    cached.parent.mkdir(parents=True)
+    cached.symlink_to(toxiproxy_bin)
+    kept = await find(print, elsewhere(tmp_path))
+    assert kept is not None
+    assert kept.binary == cached
+
+    in_path = tmp_path / "toxiproxy-server"
+    in_path.symlink_to(toxiproxy_bin)
+    found = await find(print, elsewhere(tmp_path, PATH=str(tmp_path)))
+    assert found is not None
+    assert found.binary == in_path
+
+
+async def test_each_place_that_fails_is_named_and_the_next_is_tried(toxiproxy_bin, tmp_path):
+    old = script(tmp_path / "old" / "toxiproxy-server", "echo toxiproxy-server version 2.3.0")
+    other = script(tmp_path / "other" / "toxiproxy-server", "echo I am something else")
+    cached = getting.cached_path(elsewhere(tmp_path))
+    cached.parent.mkdir()
+    cached.symlink_to(toxiproxy_bin)
+    path, said = f"{old.parent}:{other.parent}", []
+    found = await find(said.append, elsewhere(tmp_path, TOXIPROXY_BIN="/nowhere/server", PATH=path))
+    assert found.binary == cached
+    named, too_old, broken = said
+    assert "$TOXIPROXY_BIN: /nowhere/server" in named
+    assert (str(old) in too_old, "2.3.0" in too_old) == (True, True)
+    assert (str(other) in broken, "I am something else" in broken) == (True, True)
+
+
+async def test_an_old_server_does_not_hide_a_later_one_in_path(toxiproxy_bin, tmp_path):
+    old = script(tmp_path / "old" / "toxiproxy-server", "echo toxiproxy-server version 2.6.0")
+    (tmp_path / old.name).symlink_to(toxiproxy_bin)
+    found = await find(print, elsewhere(tmp_path, PATH=f"{old.parent}:{tmp_path}"))
+    assert found.binary == tmp_path / old.name
+
+
+async def test_a_damaged_cache_and_a_wrong_address_are_named(tmp_path):
+    cached, said = getting.cached_path(elsewhere(tmp_path)), []
+    cached.parent.mkdir()
+    cached.touch()
+    assert await find(said.append, elsewhere(tmp_path, TOXIPROXY_URL="http://host:port")) is None
+    assert str(cached) in said[0]
+    assert "$TOXIPROXY_URL" in said[1]
+
+
+async def fails(_: Path) -> Path:
+    raise RouteFailed("the moon is full")
+
+
+async def test_where_it_cannot_be_had_a_sentence_says_why_and_what_to_do(tmp_path: Path) -> None:
+    said: list[str] = []
+    routes = [Route("a long walk", fails), Route("a short walk", fails)]
+    with pytest.raises(ServerMissing) as missing:
+        await find_or_get(said.append, elsewhere(tmp_path), routes)
+    assert "install Go 1.23" in str(missing.value)
+    assert "$TOXIPROXY_BIN" in str(missing.value)
+    assert "a long walk: the moon is full; a short walk: the moon is full" in str(missing.value)
+    assert "trying a short walk" in said
+
+
+async def test_it_is_got_by_the_first_way_that_leads_to_a_server_that_runs(
+    toxiproxy_bin: Path, tmp_path: Path
+) -> None:
+    async def no_server(directory: Path) -> Path:
+        made = directory / "server"
+        made.write_text("#!/bin/sh\necho I am something else\n")
+        return made
+
+    async def copied(directory: Path) -> Path:
+        return Path(shutil.copy(toxiproxy_bin, directory / "server"))
+
+    said: list[str] = []
+    routes = [Route("a fake", no_server), Route("a copy", copied)]
+    environment = elsewhere(tmp_path)
+    found = await find_or_get(said.append, environment, routes)
+    assert found.binary == getting.cached_path(environment)
+    assert "I am something else" in heard(said)
+    again = await find_or_get(said.append, environment, [Route("never", fails)])
+    assert again.binary == found.binary
+    assert [path.name for path in found.binary.parent.iterdir()] == [found.binary.name]
+
+
+async def test_two_that_get_it_at_once_do_not_hurt_each_other(
+    toxiproxy_bin: Path, tmp_path: Path
+) -> None:
+    async def copied(directory: Path) -> Path:
+        return Path(shutil.copy(toxiproxy_bin, directory / "server"))
+
+    environment, routes = elsewhere(tmp_path), [Route("a copy", copied)]
+    await asyncio.gather(*(find_or_get(print, environment, routes) for _ in range(3)))
+    cached = getting.cached_path(environment)
+    assert list(cached.parent.iterdir()) == [cached]
+
+
+async def test_an_old_toolchain_is_passed_over(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    go = tmp_path / "go"
+    go.write_text("#!/bin/sh\necho go1.19.8\n")
+    go.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    _, installed, _ = installers.default_routes()
+    with pytest.raises(RouteFailed, match=r"go1\.19\.8 is older than 1\.23"):
+        await installed.get(tmp_path)
+
+
+async def test_a_build_that_makes_no_progress_is_given_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    go = tmp_path / "go"
+    go.write_text('#!/bin/sh\n[ "$1" = env ] && echo go1.30.1 || /bin/sleep 60\n')
+    go.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(installers, "SILENCE_S_MAX", 0.5)
+    _, installed, _ = installers.default_routes()
+    async with asyncio.timeout(5):
+        with pytest.raises(RouteFailed, match=r"go install -v made no progress for 0.5 s"):
+            await installed.get(tmp_path)
+
+
+async def test_a_build_that_makes_progress_may_take_any_time(tmp_path, monkeypatch):
+    build = 'for n in $(/usr/bin/seq 20); do [ "$2" = -v ] && echo $n; /bin/sleep 0.1; done'
+    script(tmp_path / "go", f'[ "$1" = env ] && echo go1.30.1 && exit; {build}')
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(installers, "SILENCE_S_MAX", 1.0)
+    _, installed, _ = installers.default_routes()
+    assert await installed.get(tmp_path) == tmp_path / "server"
+
+
+async def test_a_download_that_is_not_what_was_pinned_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def something(url: str, _: float) -> bytes:
+        assert url == installers.RELEASE_URL + "toxiproxy-server-linux-amd64"
+        return b"something"
+
+    monkeypatch.setattr(installers, "_downloaded", something)
+    monkeypatch.setattr("platform.system", lambda: "Linux")
+    monkeypatch.setattr("platform.machine", lambda: "x86_64")
+    release, *_ = installers.default_routes()
+    with pytest.raises(RouteFailed, match="hashes to"):
+        await release.get(tmp_path)
+    assert os.listdir(tmp_path) == []
+
+
+def test_each_release_is_pinned_by_a_whole_hash() -> None:
+    assert RELEASE_URL.endswith("/v2.12.0/")
+    for release in installers.RELEASES.values():
+        assert len(bytes.fromhex(release.sha256)) == 32
+    assert len({release.sha256 for release in installers.RELEASES.values()}) == len(
+        installers.RELEASES
+    )
+
+
+# The choice between Toxiproxy and the relay
+
+
+async def start(tmp_path, environment):
+    """What a start says."""
+    said = []
+    async with asyncio.timeout(30), run_proxy_server(tmp_path, said.append, environment) as api:
+        assert await api.proxies()
+    return said
+
+
+async def test_toxiproxy_is_the_first_choice_unless_the_relay_is_asked_for(toxiproxy_bin, tmp_path):
+    environment = elsewhere(tmp_path, TOXIPROXY_BIN=str(toxiproxy_bin))
+    [line] = await start(tmp_path, environment)
+    assert "Toxiproxy 2.12.0" in line
+    [line] = await start(tmp_path, environment | {"CHAOS_PROXY": "relay"})
+    assert "built-in relay" in line
+
+
+async def test_a_choice_that_cannot_be_met_is_an_error(tmp_path):
+    with pytest.raises(ServerMissing, match="dynamo chaos doctor"):
+        await start(tmp_path, elsewhere(tmp_path, CHAOS_PROXY="toxiproxy"))
+    with pytest.raises(SettingError, match="toxiproxy or relay"):
+        await start(tmp_path, elsewhere(tmp_path, CHAOS_PROXY="socat"))
+
+
+async def test_a_release_that_downloads_at_once_is_used(toxiproxy_bin, tmp_path, monkeypatch):
+    content = toxiproxy_bin.read_bytes()
+    release = Release("server", hashlib.sha256(content).hexdigest())
+    monkeypatch.setattr(installers, "RELEASES", dict.fromkeys(installers.RELEASES, release))
+
+    async def send_release(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(content) + content)
+
+    async with listening(free_ports(1)[0], send_release) as address:
+        monkeypatch.setattr(installers, "RELEASE_URL", f"http://{address}/")
+        assert "Toxiproxy 2.12.0, got just now" in (await start(tmp_path, elsewhere(tmp_path)))[-1]
+
+
+@pytest.mark.parametrize(
+    "trouble", ["stall", "trickle", "stalled proxy", "dead proxy", "bad proxy"]
+)
+async def test_a_download_that_fails_leads_to_the_relay_and_to_no_build(
+    trouble, tmp_path, monkeypatch
+):
+    async def serve(reader, writer):
+        if trouble == "trickle":
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 9000000\r\n\r\n")
+            while not writer.is_closing():
+                writer.write(b"x")
+                await asyncio.sleep(0.02)
+        await reader.read()
+
+    monkeypatch.setattr(proxy_server, "QUICK_DOWNLOAD_S_MAX", 0.2)
+    monkeypatch.setenv("PATH", str(script(tmp_path / "go", f": >{tmp_path}/built").parent))
+    async with listening(free_ports(1)[0], serve) as address:
+        monkeypatch.setattr(installers, "RELEASE_URL", f"http://{address}/")
+        proxies = {"stalled": f"http://{address}", "dead": closed_url(), "bad": "http://[:x"}
+        if trouble.endswith("proxy"):
+            monkeypatch.setenv("http_proxy", proxies[trouble.split()[0]])
+        async with asyncio.timeout(15):
+            *_, reason, last = await start(tmp_path, elsewhere(tmp_path))
+    assert "cannot download" in reason
+    assert "built-in relay" in last
+    assert "dynamo chaos doctor" in last
+    assert not (tmp_path / "built").exists()
+
+
+@pytest.mark.parametrize(
+    ("cache", "reason"), [("~nobody-at-all", "no home"), ("file", "Not a dir")]
+)
+async def test_without_a_cache_the_relay_serves(cache, reason, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "file").touch()
+    *earlier, last = await start(tmp_path, elsewhere(tmp_path, XDG_CACHE_HOME=cache))
+    assert reason in heard(earlier)
+    assert "built-in relay" in last

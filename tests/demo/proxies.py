@@ -1,0 +1,7 @@
+"""Runs a test with Toxiproxy and with the built-in relay."""
+
+import pytest
+
+from chaos.breakable.proxy_server import CHOICES
+
+with_each_proxy = pytest.mark.parametrize("proxy", CHOICES, indirect=True)
