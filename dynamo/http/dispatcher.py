@@ -13,7 +13,6 @@ from dynamo.api.api import Api
 from dynamo.api.large_answers import LARGE_BYTES
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded, QuorumError
-from dynamo.http import cors
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.failures import WRITING, reply_to, with_retry_headers, without_challenge
 from dynamo.http.flow.compression import Compressor
@@ -41,6 +40,7 @@ class Dispatcher:
         admission: how many requests may be in flight.
         large_answers: how many bytes of large answers may be in memory.
         metrics: what the HTTP interface counts.
+        cors: which answers the pages of other sites may read.
     """
 
     def __init__(self, api: Api, server_metrics: Sequence[Metric]) -> None:
@@ -53,7 +53,6 @@ class Dispatcher:
         self.admission = api.admission
         self.large_answers = api.large_answers
         self._api = api
-        self._origins = frozenset(api.config.http_origins)
         self._requests = 0
         self._refused_count = 0
         self._shed_count = 0
@@ -61,6 +60,7 @@ class Dispatcher:
         self._failures = 0
         self.metrics: Sequence[Metric] = (*self._own_metrics(), *server_metrics)
         self._router = Router(api, self.metrics)
+        self.cors = self._router.cors
         self._compressor = Compressor()
         self._date_s = -1
         self._date_lines = ""
@@ -238,8 +238,8 @@ class Dispatcher:
         if request is None:
             return self._date_lines
         lines, known = self._date_lines, request.derived[known_epoch]
-        if self._origins:
-            lines += cors.cors_header_lines(request, self._origins)
+        if self.cors.origins:
+            lines += self.cors.header_lines(request.headers.get("Origin", ""), request.raw_path)
         if request.warnings:
             lines += f"X-Dynamo-Warning: {'; '.join(request.warnings)}\r\n"
         if (
@@ -253,13 +253,20 @@ class Dispatcher:
     # -- admission -------------------------------------------------------------------------------
 
     def admit(self, request: HttpRequest) -> HttpReply | None:
-        """Return the overload reply, or None if the request is admitted.
+        """Return the reply to a preflight or for overload, or None if the request is admitted.
 
         An admitted request must be finished with `admission.end`.
         """
-        admission = self.admission
+        admission, method = self.admission, request.method
+        if method == "OPTIONS" and (
+            reply := self.cors.preflight_reply(
+                method, request.headers.get("Origin"), request.raw_path
+            )
+        ):
+            self._requests += 1
+            return reply
         if admission.is_closed and (admission.is_full or is_data_path(request.raw_path)):
-            return self.refuse(request.method)
+            return self.refuse(method)
         self._requests += 1
         admission.begin()
         return None

@@ -8,7 +8,7 @@ from dynamo.api.api import Api
 from dynamo.core.metrics import Metric
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotReady
-from dynamo.http import cors
+from dynamo.http.cors import CorsPolicy
 from dynamo.http.credentials import credentials_in
 from dynamo.http.description import document_bytes
 from dynamo.http.failures import WRITING
@@ -34,7 +34,11 @@ _KNOWN_METHODS: Final = WRITING | {"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}
 
 
 class Router:
-    """The routes with the handlers of one node."""
+    """The routes with the handlers of one node.
+
+    Attributes:
+        cors: which answers the pages of other sites may read.
+    """
 
     def __init__(self, api: Api, metrics: Sequence[Metric]) -> None:
         """Bind each route to its handler. `metrics` are the HTTP server's own metrics."""
@@ -42,7 +46,7 @@ class Router:
         self._logins = api.logins
         self._guard = partial(refusal_reason, hosts=hosts_of(api.config))
         self._host_guard = partial(host_refusal_reason, hosts=hosts_of(api.config))
-        self._origins = frozenset(api.config.http_origins)
+        self.cors = CorsPolicy(api.config.http_origins, self._has_route)
         resources = Resources(api, metrics, partial(document_bytes, VERSION))
         by_path: dict[str, dict[str, tuple[HttpRoute, Handler]]] = {}
         for route in ROUTES:
@@ -63,15 +67,15 @@ class Router:
         if found is None:
             return as_awaitable(NO_PATH)
         methods, target = found
-        is_allowed_page = self._origins and cors.is_allowed(request, self._origins)
         if request.method not in methods:
-            if is_allowed_page and request.method == "OPTIONS":
-                return as_awaitable(cors.preflight_reply(methods))
             if request.method not in _KNOWN_METHODS:
                 return as_awaitable(NOT_IMPLEMENTED)
             allowed = [method for method, (route, _) in methods.items() if route.is_advertised]
             return as_awaitable(html_page(405, f"Allow: {', '.join(allowed)}\r\n"))
         route, handler = methods[request.method]
+        is_allowed_page = self.cors.origins and self.cors.allows(
+            request.headers.get("Origin"), request.raw_path
+        )
         refused = request.derived[self._host_guard if is_allowed_page else self._guard]
         if refused is not None and not route.any_site:
             return as_awaitable(text(403, f"{refused}\n"))
@@ -87,6 +91,9 @@ class Router:
                 if check := self._logins.check(credentials, request.origin, needs, scope):
                     return _handle_after_check(check, partial(handler, request, target, query))
         return handler(request, target, query)
+
+    def _has_route(self, raw_path: str) -> bool:
+        return self._paths.resolve(split_query(raw_path)[0]) is not None
 
     def accepts_parameter(self, request: HttpRequest, parameter: str) -> bool:
         """Whether any route at the path of a request has this parameter."""

@@ -339,7 +339,10 @@ class HttpConnection(asyncio.Protocol):
         self._transport.abort()
 
     def _end_with(self, reply: HttpReply) -> None:
-        self._sender.send(_ANY_METHOD, reply, self._dispatcher.common_lines(None) + _CLOSE)
+        """Refuse the next request without handling it, and close."""
+        cors, (method, origin, target) = self._dispatcher.cors, self._reader.next_head()
+        lines = self._dispatcher.common_lines(None) + cors.header_lines(origin, target) + _CLOSE
+        self._sender.send(_ANY_METHOD, cors.preflight_reply(method, origin, target) or reply, lines)
         self._end()
 
     def _end(self) -> None:

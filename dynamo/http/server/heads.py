@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -58,6 +58,18 @@ class UnknownMethod(UnreadableRequest):
 
     def __init__(self) -> None:
         super().__init__("not a request: no such method", 501)
+
+
+class PartialHead(NamedTuple):
+    """What is known of a request that is not handled.
+
+    Attributes:
+        origin: its `Origin`; "" if it has none, and None if the head was not read that far.
+    """
+
+    method: str = ""
+    origin: str | None = None
+    target: str = ""
 
 
 class HeaderFields(msgspec.Struct, frozen=True):
@@ -150,9 +162,18 @@ def check_bounds(target: bytes, lines: list[Line], size_bytes: int) -> None:
         UnreadableRequest: it is too large.
     """
     if size_bytes > HEAD_BYTES_MAX:
+        check_target(target)
         raise UnreadableRequest(f"a head has at most {HEAD_BYTES_MAX} bytes", 431)
     if len(lines) > HEADERS_MAX:
         raise UnreadableRequest(f"a head has at most {HEADERS_MAX} header lines")
+
+
+def check_target(target: bytes) -> None:
+    """Check the length of a request's path and query.
+
+    Raises:
+        UnreadableRequest: they are too long.
+    """
     if len(target) > HEADER_LINE_BYTES_MAX:
         raise UnreadableRequest(
             f"a path with its query has at most {HEADER_LINE_BYTES_MAX} bytes", 414

@@ -18,12 +18,14 @@ from dynamo.http.server.heads import (
     LINE_BYTES,
     LargeHeads,
     Line,
+    PartialHead,
     UnknownMethod,
     UnreadableRequest,
     cached_fields_of,
     check_bounds,
     check_length,
     check_lines,
+    check_target,
     fields_of,
     with_host_of,
 )
@@ -51,7 +53,9 @@ class RequestReader:
 
     __slots__ = (
         "_body_left_bytes",
+        "_failed_head",
         "_head_bytes",
+        "_head_ended",
         "_heads",
         "_held_bytes",
         "_lines",
@@ -78,6 +82,8 @@ class RequestReader:
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
         self._target = b""
         self._lines: list[Line] = []
+        self._head_ended = False  # `_lines` are all lines of the head
+        self._failed_head = PartialHead()
         # Bytes parsed since the last head or body piece. This also bounds chunk trailers.
         self._head_bytes = 0
         self._held_bytes = 0  # reserved in `heads` for the current head
@@ -109,6 +115,10 @@ class RequestReader:
             at += size
         self.unparsed = b"" if at >= end or self._parser is None else data[at:]
 
+    def next_head(self) -> PartialHead:
+        """What is known of the next request, also if it could not be read."""
+        return _head_of(self.requests[0]) if self.requests else self._failed_head
+
     def close(self) -> None:
         """Drop the queued requests and buffered input, and ignore further input."""
         self._stop_parsing()
@@ -124,11 +134,25 @@ class RequestReader:
 
     def _fail(self, error: RequestError) -> None:
         self.error = error
-        if self.arriving_body is not None:
+        if self.arriving_body is None:
+            self._failed_head = self._arriving_head()
+        else:
             self.arriving_body.fail()
             if self.requests:  # the request with the broken body is still queued, so drop it
+                self._failed_head = _head_of(self.requests[-1])
                 self._heads.release(self.requests.pop().large_head_bytes)
         self._stop_parsing()
+
+    def _arriving_head(self) -> PartialHead:
+        if self._parser is None or not self._target:
+            return PartialHead()
+        origins = (value for name, value in self._lines if name.lower() == b"origin")
+        origin = next(origins, b"" if self._head_ended else None)
+        return PartialHead(
+            self._parser.get_method().decode(),
+            None if origin is None else origin.rstrip(b" \t").decode("utf-8", "surrogateescape"),
+            self._target[:SLICE_BYTES].decode("utf-8", "surrogateescape"),
+        )
 
     def _hold_head(self) -> None:
         """Check the head that is arriving, and count its memory if it is large."""
@@ -156,7 +180,7 @@ class RequestReader:
     # -- called by the parser --------------------------------------------------------------------
 
     def on_message_begin(self) -> None:
-        self.is_between_requests = False
+        self.is_between_requests = self._head_ended = False
 
     def on_url(self, piece: bytes) -> None:
         self._target += piece
@@ -167,6 +191,7 @@ class RequestReader:
     def on_headers_complete(self) -> None:
         parser, lines = self._parser, self._lines
         assert parser is not None
+        self._head_ended = True
         if self._skipped_framing:
             self._skipped_framing = self._target = b""
             lines.clear()
@@ -174,6 +199,7 @@ class RequestReader:
         if self._head_bytes <= SLICE_BYTES and len(lines) <= _SHORT_LINES_MAX:
             fields = cached_fields_of(tuple(lines))
         else:
+            check_target(self._target)  # only now, so that the answer can go by `Origin`
             self._hold_head()
             check_lines(lines)
             fields = fields_of(tuple(lines))
@@ -227,6 +253,10 @@ class RequestReader:
             self.arriving_body = None
             if self._lines or self._held_bytes:  # discard the trailers of a chunked body
                 self._drop_lines()
+
+
+def _head_of(request: HttpRequest) -> PartialHead:
+    return PartialHead(request.method, request.headers.get("Origin", ""), request.raw_path)
 
 
 def _do_nothing() -> None:
