@@ -185,8 +185,12 @@ def test_a_failed_commit_is_reported_for_a_while_and_all_records_are_bounded():
         world.machines["n1"].disk.full = False
         reports = world.node("n1").reports
         assert (await verdict(world)).troubles == {"n1": "cannot store"}
-        await asyncio.sleep(301)
-        assert (await verdict(world)).troubles == {}
+        await asyncio.sleep(11)
+        healed = await verdict(world)
+        assert healed.troubles == {}
+        assert [one.tone for one in healed.also if "1 write" in one.sentence] == ["ok"]
+        await asyncio.sleep(290)
+        assert (await verdict(world)).also == []
         assert len((await reports.traffic()).notable) == 1
         await asyncio.sleep(3300)
         assert (await reports.traffic()).notable == []

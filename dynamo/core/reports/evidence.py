@@ -50,6 +50,7 @@ class Evidence:
         away: members that no answering node can reach.
         refilling: members that lost their disk; their replicas do not count.
         full: members without free space.
+        failing_fraction: the share of requests that fail at present.
         hints: how many wait for each node.
         live: for each `n_val`, the number of partitions by their number of live replicas.
         fewest_replicas: the lowest number of live replicas that a key may have.
@@ -69,6 +70,8 @@ class Evidence:
         }
         self.refilling = self.nodes_where(lambda vitals: vitals.refills)
         self.full = self.nodes_where(lambda vitals: vitals.is_full)
+        requests = self.total(lambda vitals: vitals.present.requests)
+        self.failing_fraction = self.total(lambda vitals: vitals.present.failed) / max(requests, 1)
         self.hints = Counter[NodeId]()
         for vitals in self.vitals.values():
             self.hints.update({kept.target: kept.hints for kept in vitals.hints if kept.hints})

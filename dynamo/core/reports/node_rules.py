@@ -29,7 +29,7 @@ ALARMING_FRACTION: Final = 0.05
 
 _SIGNS: Final[Mapping[str, Callable[[Vitals], object]]] = {
     "full": lambda vitals: vitals.is_full,
-    "cannot store": lambda vitals: vitals.recent.commits_failed,
+    "cannot store": lambda vitals: vitals.present.commits_failed,
     "stalled": lambda vitals: vitals.stalled_s >= STALLED_S,
     "nearly full": lambda vitals: vitals.held_bytes > 9 * vitals.room_bytes,
     "damaged": lambda vitals: vitals.recent.corrupted_records,
@@ -75,7 +75,7 @@ def disk_findings(seen: Evidence) -> Iterator[Finding]:
         said = f"{list_nodes(damaged)} found damaged records {LATELY}."
         wait = "No. They are replaced from other replicas, but the disk may be failing."
         yield Finding(Tone.WARN, "Records were damaged", said, wait, "Check the disk.")
-    if crowded := seen.nodes_where(lambda vitals: vitals.recent.hints_refused):
+    if crowded := seen.nodes_where(lambda vitals: vitals.present.hints_refused):
         yield Finding(
             Tone.WARN,
             "Hints were refused",
@@ -277,22 +277,36 @@ def certificate_findings(seen: Evidence) -> Iterator[Finding]:
 
 
 def failed_requests(seen: Evidence) -> Iterator[Finding]:
-    """Unmet quorums, and refusals for overload."""
-    requests = seen.total(lambda vitals: vitals.recent.requests)
-    failed = seen.total(lambda vitals: vitals.recent.failed)
-    if failed <= NOTICED_FRACTION * requests:
+    """Unmet quorums, and refusals for overload, while they go on."""
+    if seen.failing_fraction <= NOTICED_FRACTION:
         return
+    failed = seen.total(lambda vitals: vitals.recent.failed)
     shed = seen.total(lambda vitals: vitals.recent.http_shed)
-    if 2 * shed > failed:
+    if seen.total(lambda vitals: 2 * vitals.present.http_shed - vitals.present.failed) > 0:
         said = f"{pluralize(shed, 'request was', 'requests were')} refused for overload {LATELY}."
         to_do = "Send fewer requests, or add nodes."
     else:
         said = f"{pluralize(failed - shed, 'request')} ended without a quorum {LATELY}."
         to_do = "See under Traffic in the console why they failed."
-    if failed > ALARMING_FRACTION * requests:
+    if seen.failing_fraction > ALARMING_FRACTION:
         yield Finding(Tone.BAD, "Requests failed", said, "No. Many clients get errors.", to_do)
     else:
         yield Finding(Tone.WARN, "Requests failed", said, "At a cost. Some get errors.", to_do)
+
+
+def past_disk_failures(seen: Evidence) -> Iterator[Finding]:
+    """Disks that have refused writes lately, but do not now."""
+    if nodes := seen.nodes_where(
+        lambda v: v.recent.commits_failed and not v.present.commits_failed
+    ):
+        writes = pluralize(sum(seen.vitals[node].recent.commits_failed for node in nodes), "write")
+        yield Finding(
+            Tone.OK,
+            "Writes were not stored earlier",
+            f"{list_nodes(nodes)} could not store {writes} {LATELY}, but none fails now.",
+            "Yes. Replicas that have missed writes are repaired.",
+            f"If you do not know the cause, read the log of {list_nodes(nodes)}.",
+        )
 
 
 def refused_commands(seen: Evidence) -> Iterator[Finding]:

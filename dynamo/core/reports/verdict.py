@@ -94,6 +94,7 @@ def judge(situation: Situation) -> Verdict:
     # Refused commands are a client's mistake, and never worsen the verdict, since a rolling restart
     # waits for a good verdict.
     also += node_rules.refused_commands(seen)
+    also += node_rules.past_disk_failures(seen)
     pressing = next((one for one in findings if one.presses), first)
     silent = [one.node for one in situation.nodes if one.vitals is None]
     down = [one.node for one in situation.nodes if one.opinion == "down" and one.node in seen.away]
@@ -133,7 +134,7 @@ def _effect_on_clients(seen: Evidence, outlook: QuorumOutlook) -> str:
         return said if seen.fewest_replicas else f"{said} Also, a {missed}."
     if outlook.now:
         return f"Yes: {outlook.now} fail."
-    if failed > node_rules.NOTICED_FRACTION * requests:
+    if seen.failing_fraction > node_rules.NOTICED_FRACTION:
         return f"Yes: {counted}"
     if not seen.fewest_replicas:
         return f"They may: a {missed}. {counted}"
@@ -142,5 +143,5 @@ def _effect_on_clients(seen: Evidence, outlook: QuorumOutlook) -> str:
     if any(map(node_rules.is_slow, seen.situation.nodes)):
         return f"Some wait longer; {counted}"
     if failed:
-        return f"Hardly: {counted}"
+        return f"Hardly: {counted}" if seen.failing_fraction else f"Not now, but {counted}"
     return f"Not at the other nodes: {counted}" if seen.away else f"No: {counted}"

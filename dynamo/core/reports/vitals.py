@@ -17,6 +17,9 @@ State = Literal["waiting", "joining", "receiving", "member", "leaving", "gateway
 RECENT_MIN = 5
 """How many minutes a failure stays in the report."""
 
+CURRENT_S: Final = 10
+"""How many seconds a failure counts for the verdict."""
+
 FREE_BYTES_MIN: Final = 16 * 2**20
 """The free space below which a disk counts as full.
 
@@ -77,6 +80,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
         uptime_s: the time since the process started; null if the node runs version 0.1.0.
         unreached: the members that it cannot reach.
         recent: counts of the last five minutes, or since its start.
+        current: counts of the last ten seconds; null before 0.6.0.
         requests_s: requests a second in the last minute.
         cpu_cores: how much of one core its process used in the last minute; null before 0.3.0.
         memory_bytes: resident memory, without the cached pages of its data; null before 0.3.0.
@@ -110,6 +114,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     uptime_s: int | None = None
     unreached: Sequence[NodeId] = ()
     recent: Counts = Counts()
+    current: Counts | None = None
     requests_s: Amount = 0
     latencies: Latencies = Latencies()
     cpu_cores: Amount | None = None
@@ -139,6 +144,11 @@ class Vitals(Struct, frozen=True, kw_only=True):
     certificate_left_s: int | None = None
     certificate_is_refused: bool = False
     regions: Regions = Regions()
+
+    @property
+    def present(self) -> Counts:
+        """The counts that describe the present as closely as the node's release can."""
+        return self.recent if self.current is None else self.current
 
     @property
     def is_full(self) -> bool:

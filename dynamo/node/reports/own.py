@@ -71,6 +71,7 @@ class OwnReports:
             uptime_s=int(self._clock_s() - self._started_s),
             unreached=sorted(self._view.peers() - self._view.reachable),
             recent=recorder.counts_within(60 * RECENT_MIN)[0],
+            current=recorder.current_counts(),
             requests_s=round(minute.requests / minute_s, 2),
             latencies=recorder.latencies(),
             cpu_cores=recorder.cpu_cores(60),

@@ -9,12 +9,15 @@ from typing import Final, NamedTuple
 
 from dynamo.core.metrics import Histogram, Metric
 from dynamo.core.reports.history import STEP_MS, STEPS, NodeStep
-from dynamo.core.reports.vitals import Counts, Latencies
+from dynamo.core.reports.vitals import CURRENT_S, Counts, Latencies
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Stats
 
 _STEP_S_MIN: Final = 1.0
 """The shortest interval over which a rate is computed."""
+
+_MARK_S: Final = 2
+"""How often the counts are noted, so that those of the last seconds are known."""
 
 _LATENCIES_FRESH_S: Final = 5.0
 """How long latency percentiles are cached: they take 1 ms on a busy node, and all peers may ask."""
@@ -41,6 +44,7 @@ class Recorder(Part):
         self._wall_ms = wall_ms
         self._readers: dict[str, Callable[[], float]] = {}
         self._samples = deque([_Sample(clock_s(), {}, Latencies())], maxlen=STEPS + 1)
+        self._marks = deque(self._samples, maxlen=CURRENT_S // _MARK_S)
         self._latencies = -math.inf, Latencies()
 
     def watch(self, metrics: Iterable[Metric]) -> None:
@@ -61,12 +65,22 @@ class Recorder(Part):
     async def _record(self) -> None:
         """Take a sample at the next half minute of the wall clock, as the other nodes do."""
         left_s = (-self._wall_ms() % STEP_MS) / 1000
-        await asyncio.sleep(left_s if left_s >= _STEP_S_MIN else left_s + STEP_MS / 1000)
+        left_s += 0 if left_s >= _STEP_S_MIN else STEP_MS / 1000
+        for _ in range(marks := max(round(left_s / _MARK_S), 1)):
+            await asyncio.sleep(left_s / marks)
+            self._marks.append(self._mark())
         self._samples.append(self._sample())
 
-    def _sample(self) -> _Sample:
+    def _mark(self) -> _Sample:
         totals = {name: int(self.read(name)) for name in Counts.__struct_fields__}
-        return _Sample(self._clock_s(), totals, self.latencies(), self.read("cpu_seconds"))
+        return _Sample(self._clock_s(), totals, Latencies())
+
+    def _sample(self) -> _Sample:
+        return self._mark()._replace(latencies=self.latencies(), cpu_s=self.read("cpu_seconds"))
+
+    def current_counts(self) -> Counts:
+        """The counts of about the last `CURRENT_S` seconds."""
+        return self._mark().since(self._marks[0])
 
     def latencies(self) -> Latencies:
         """The latencies of the last minute."""

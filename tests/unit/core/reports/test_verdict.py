@@ -116,3 +116,17 @@ def test_data_is_never_called_safe_if_a_loss_left_a_partition_one_replica(count,
     assert (verdict.tone == "bad") == any(min(live[n]) < min(n, 2) for n in ns)
     assert verdict.tone != "bad" or "safe" not in verdict.meaning
     assert verdict.removable is None or all(min(some) for some in live.values())
+
+
+@pytest.mark.parametrize("name", ["writes_unmet", "http_shed", "commits_failed", "hints_refused"])
+def test_failures_count_only_while_they_go_on(name):
+    recent, well = Counts(node_puts=1000, **{name: 900}), Counts(node_puts=9)
+    failing = judge(situation(n2={"recent": recent, "current": replace(well, **{name: 900})}))
+    assert failing.presses
+    healed = judge(situation(n2={"recent": recent, "current": well}))
+    assert (healed.tone, healed.troubles, healed.can_wait) == (
+        "ok",
+        {},
+        judge(situation()).can_wait,
+    )
+    assert healed.clients.startswith("No")
