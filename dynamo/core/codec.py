@@ -12,6 +12,9 @@ clock can be read without the values (Dynamo §4.4, §4.7):
     head       content type, encoding, metadata, links, indexes, time, deleted; a value that expires
                or has a state (level 2) has its instant and the state's length before `deleted`
                `deleted` is nil in a live value with a compressed body (`compression.py`, level 5)
+               the width of the content type's length records the conflict policy of the write:
+               str 32 for siblings, str 16 for the latest value, the shortest form for none. These
+               are the same text to every msgpack decoder, so the policy needs no feature level
 
 Numbers are big-endian. Values stand in the order of the clock, newest first for each actor. The
 empty state is b"", and so is its clock.
@@ -45,6 +48,7 @@ from dynamo.core.compression import (
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.packed_items import items_in
+from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import EMPTY, Clock, Context, Encoded, Entry, Heads, Siblings
 from dynamo.core.values import TOUCH_TYPE, VALUE_ENTRIES_MAX, Link, Value, make_value
 from dynamo.errors import BadRequest, CodecError
@@ -146,6 +150,8 @@ _STAMPED_HEAD = re.compile(
 ).fullmatch
 _UNDERSCORE = ord("_")
 _TRUE, _NIL = 0xC3, 0xC0  # in msgpack
+_STR_8, _STR_16 = 0xD9, 0xDA
+_LATEST_FORM, _SIBLINGS_FORM = b"\xda\0", b"\xdb\0\0\0"  # str 16 and 32, without the last byte
 _length_at = _U32.unpack_from
 _entry_at = _CLOCK_ENTRY.unpack_from
 _lengths_at: Callable[[bytes, int], tuple[int, int]] = struct.Struct(">II").unpack_from
@@ -322,13 +328,15 @@ def written_death_ms(encoded: bytes) -> int | None:
     if usual := _match_stamped_value(encoded):
         return None if usual[1] is None else max(int.from_bytes(usual[1]), 1)
     end = len(encoded)
-    latest_ms, is_lasting, is_typed, count, may_end = 0, False, False, 0, False
+    latest_ms, count = 0, 0
+    is_lasting = is_typed = may_end = may_beat = False
     try:
         at: int = _U32_BYTES + _length_at(encoded)[0]
         while True:
             size, head = _lengths_at(encoded, at)
             if not 0 < head <= size - _U32_BYTES:
                 return None
+            may_beat |= encoded[at + 9] == _STR_16
             if encoded[at + 8] == _LONG:
                 kind, _, _, _, _, _, at_ms, state_bytes, deleted = _decode_head(
                     encoded[at + 8 : at + 8 + head]
@@ -349,8 +357,8 @@ def written_death_ms(encoded: bytes) -> int | None:
         return None
     if at != end:
         return None
-    # One sibling may record a delete that cancels the other siblings.
-    if may_end and count > 1 and (is_lasting or latest_ms):
+    # One sibling may record a delete that cancels the other siblings, or may have beaten them.
+    if (may_end or may_beat) and count > 1 and (is_lasting or latest_ms):
         return UNDECIDED
     return (UNDECIDED if is_typed else None) if is_lasting else latest_ms
 
@@ -540,8 +548,10 @@ def decode_context(data: bytes) -> dict[Actor, int]:
 # -- values --------------------------------------------------------------------------------------
 
 
-def encode_value(value: Value, *, compress: bool = False) -> bytes:
+def encode_value(value: Value, *, compress: bool = False, policy: Conflicts | None = None) -> bytes:
     """Encode a value. `compress` (feature level 5) compresses its body if that saves enough.
+
+    A `policy` is recorded in place of the value's own.
 
     Raises:
         BadRequest: too many entries of metadata, links or indexes.
@@ -567,8 +577,27 @@ def encode_value(value: Value, *, compress: bool = False) -> bytes:
         head = (*head[:-1], value.expires_at_ms, len(state), deleted)
     # The body is appended, not packed: msgpack's buffer never shrinks, so it would stay as large as
     # the largest body.
-    packed: bytes = _pack_head(head)
+    packed = _with_policy(_pack_head(head), value.policy if policy is None else policy)
     return b"".join((_U32.pack(len(packed)), packed, state, body))
+
+
+def _with_policy(head: bytes, policy: Conflicts | None) -> bytes:
+    """Record a conflict policy in a packed head, unless its content type has over 255 bytes."""
+    if policy is None or (form := head[1]) > _STR_8:
+        return head
+    size, start = (head[2], 3) if form == _STR_8 else (form & 0x1F, 2)
+    wide = _SIBLINGS_FORM if policy is Conflicts.SIBLINGS else _LATEST_FORM
+    return b"%c%b%c%b" % (head[0], wide, size, head[start:])
+
+
+def _policy_of(value: Encoded) -> Conflicts | None:
+    """The policy that `_with_policy` has recorded in an encoded value with a valid head."""
+    if value[_U32_BYTES + 1] < _STR_16:
+        return None
+    form = bytes(value[_U32_BYTES + 1 : _U32_BYTES + 5])
+    if form == _SIBLINGS_FORM:
+        return Conflicts.SIBLINGS
+    return Conflicts.LATEST if form.startswith(_LATEST_FORM) else None
 
 
 def with_times(value: Encoded, modified_at_ms: int, expires_at_ms: int | None) -> bytes:
@@ -576,7 +605,7 @@ def with_times(value: Encoded, modified_at_ms: int, expires_at_ms: int | None) -
     head_end = _U32_BYTES + _length_at(value)[0]
     *described, _, _, state_bytes, deleted = _decode_head(bytes(value[_U32_BYTES:head_end]))
     more = (expires_at_ms, state_bytes) if state_bytes or expires_at_ms is not None else ()
-    head: bytes = _pack_head((*described, modified_at_ms, *more, deleted))
+    head = _with_policy(_pack_head((*described, modified_at_ms, *more, deleted)), _policy_of(value))
     return b"".join((_U32.pack(len(head)), head, value[head_end:]))
 
 
@@ -647,7 +676,17 @@ def decode_value(data: Encoded) -> Value:
     if deleted is None:
         body, deleted = decompressed(body), False
     return make_value(
-        body, content_type, encoding, meta, links, indexes, time_ms, expires_at_ms, state, deleted
+        body,
+        content_type,
+        encoding,
+        meta,
+        links,
+        indexes,
+        time_ms,
+        expires_at_ms,
+        state,
+        deleted,
+        _policy_of(data),
     )
 
 

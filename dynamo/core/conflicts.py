@@ -20,6 +20,21 @@ one.
 
 Under every policy a write replaces what its context covers, even if the replica has not received
 those values yet.
+
+Properties can change, and nodes hear of that at different times. So whether a key is deleted must
+follow from its state alone. For that, each value and tombstone records the policy of its write:
+
+* One that was written without siblings *beats* the older concurrent values, which then end no later
+  than it does (`expiry.py`). So the key is dead under every policy, and is collected as a whole.
+* One that was written with siblings neither beats nor is beaten. If its bucket shows one value
+  later, that is the one which lives longest, and the newest of those.
+
+For example, v is written on one side of a split, and the key is deleted later on the other side.
+If neither side had `allow_mult`, the key is deleted. If either had, it shows v. No later change of
+the properties alters that. Nothing is written for it, so states merge as they always do.
+
+A value without a recorded policy can be beaten. It hides others only while its bucket shows one
+value, so the daily scan drops those (`hidden_by_the_dead`).
 """
 
 import enum
@@ -34,7 +49,7 @@ from dynamo.core.codec import (
 )
 from dynamo.core.datatypes.join import holds_datatype
 from dynamo.core.deaths import is_dead
-from dynamo.core.expiry import values_of
+from dynamo.core.expiry import context_within, end_ms, time_and_dot, values_of
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Siblings, join_contexts
@@ -99,7 +114,26 @@ def visible_values(state: Siblings, conflicts: Conflicts) -> list[tuple[Dot, Val
     values = values_of(state)
     if len(values) < 2 or conflicts is Conflicts.SIBLINGS:
         return values
-    return [max(values, key=_time_and_dot)]
+    rivals = [entry for entry in values if entry[1].is_kept_as_sibling]
+    if others := [entry for entry in values if not entry[1].is_kept_as_sibling]:
+        rivals.append(max(others, key=time_and_dot))
+    return [max(rivals, key=lambda entry: (end_ms(entry[1]), time_and_dot(entry)))]
+
+
+def hidden_by_the_dead(state: Siblings, conflicts: Conflicts, now_ms: int) -> Context:
+    """If a key reads as deleted or expired, a context that covers the plain values which it hides.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    if len(state) < 2:
+        return {}
+    visible = dict(visible_values(state, conflicts))
+    if any(value.is_alive(now_ms) for value in visible.values()):
+        return {}
+    others = [(dot, decode_value(encoded)) for dot, encoded in state.dots() if dot not in visible]
+    hidden = {dot for dot, value in others if not (value.deleted or value.is_kept_as_sibling)}
+    return context_within(state, hidden)
 
 
 def is_live(state: Siblings) -> bool:
@@ -150,11 +184,6 @@ def liveness(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
         return Liveness.UNSETTLED if holds_datatype(state) else Liveness.LIVE
     is_mixed = not all(value.is_alive(now_ms) for _, value in values_of(state))
     return Liveness.UNSETTLED if is_mixed else Liveness.LIVE
-
-
-def _time_and_dot(entry: tuple[Dot, Value]) -> tuple[int, Dot]:
-    dot, value = entry
-    return value.modified_at_ms, dot
 
 
 def _raised_above(state: Siblings, value: bytes) -> bytes:

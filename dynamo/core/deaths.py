@@ -12,6 +12,7 @@ from dynamo.core.datatypes.join import incarnations_of, values_of, versions_of
 from dynamo.core.datatypes.merging import deletes
 from dynamo.core.datatypes.versions import Version, ended_by, level_of, to_value
 from dynamo.core.expiry import NEVER_MS
+from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings
 from dynamo.core.stamps import inherited_stamps
 from dynamo.core.values import Value
@@ -72,7 +73,7 @@ def ends_until_ms(encoded: bytes) -> int:
 def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     """The encoded tombstone that may take the place of all siblings of a state.
 
-    It has the time of the newest sibling. So in a bucket that shows the newest value, it hides
+    It has the time of the newest sibling, and the policy of the one that beats most. So it hides
     exactly the concurrent values that the siblings hid. A data type's tombstone has seen all
     entries of the siblings, present or removed, so a concurrent update revives none. It also keeps
     their stamps, and their record of the writes that deletes have cancelled
@@ -94,4 +95,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
         stamp = stamps.pop() if has_one else inherited_stamps(stamps)
         version = Version(state.seen(), level=4 if ended else 2, ended=ended, stamp=stamp)
         return encode_value(to_value(version, at_ms))
-    return encode_value(Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True))
+    policies = {value.policy for value in values}
+    policy = next((one for one in (Conflicts.LATEST, Conflicts.SIBLINGS) if one in policies), None)
+    tombstone = Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True, policy=policy)
+    return encode_value(tombstone)

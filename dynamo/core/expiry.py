@@ -13,13 +13,14 @@ that gives other instants to some dots:
 """
 
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import replace
 from itertools import compress
 from typing import Final
 
 from dynamo.core.codec import decode_value, is_of_level_2, stamp_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
+from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Encoded, Siblings
 from dynamo.core.stamps import winning_stamps
 from dynamo.core.values import Value
@@ -34,7 +35,7 @@ def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
     """The values and tombstones of a state, with the expiries that its touches set.
 
     Among concurrent touches, the latest expiry wins. Values that a higher stamp outranks are left
-    out.
+    out. A value that a newer one has beaten ends with it (`conflicts.py`).
 
     Raises:
         CodecError: a stored value is malformed.
@@ -48,12 +49,41 @@ def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
             continue
         for target, at_ms in decode_instants(value.body).items():
             touched[target] = max(at_ms, touched.get(target, 0))
-    if not touched:
+    if touched:
+        values = [
+            (dot, _with_expiry(value, touched[dot]) if dot in touched else value)
+            for dot, value in values
+        ]
+    return _ended_with_winners(values) if len(values) > 1 else values
+
+
+def end_ms(value: Value) -> int:
+    """The instant from which a value is dead: -1 for a tombstone, `NEVER_MS` without an expiry."""
+    return -1 if value.deleted else NEVER_MS if value.expires_at_ms is None else value.expires_at_ms
+
+
+def time_and_dot(entry: tuple[Dot, Value]) -> tuple[int, Dot]:
+    """The sort key by which the newest of concurrent values is the highest."""
+    dot, value = entry
+    return value.modified_at_ms, dot
+
+
+def _ended_with_winners(values: list[tuple[Dot, Value]]) -> list[tuple[Dot, Value]]:
+    """Drop the values that a tombstone has beaten, and let none outlive one that has beaten it."""
+    if not any(value.policy is Conflicts.LATEST for _, value in values):
         return values
-    return [
-        (dot, _with_expiry(value, touched[dot]) if dot in touched else value)
-        for dot, value in values
-    ]
+    left, until_ms = dict(values), NEVER_MS
+    for dot, value in sorted(values, key=time_and_dot, reverse=True):
+        if value.is_kept_as_sibling:
+            continue
+        if end_ms(value) > until_ms:
+            if until_ms < 0:
+                del left[dot]
+            else:
+                left[dot] = _with_expiry(value, until_ms)
+        elif value.policy is Conflicts.LATEST:
+            until_ms = end_ms(value)
+    return [*left.items()]
 
 
 def _not_outranked(siblings: list[tuple[Dot, Encoded]]) -> list[tuple[Dot, Encoded]]:
@@ -83,10 +113,15 @@ def expired_dots(state: Siblings, cluster_ms: Callable[[], int]) -> Context:
         for dot, value in values_of(state)
         if value.has_expired(now_ms) and not value.datatype_state
     }
+    return context_within(state, expired)
+
+
+def context_within(state: Siblings, dots: Container[Dot]) -> Context:
+    """A context that covers as many of these dots as it can without covering another sibling."""
     covered: dict[Actor, int] = {}
     for actor, (counter, live) in state.entries.items():
         oldest = counter - len(live) + 1
-        while Dot(actor, oldest) in expired:
+        while Dot(actor, oldest) in dots:
             covered[actor] = oldest
             oldest += 1
     return covered

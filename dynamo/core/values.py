@@ -1,7 +1,9 @@
 """A value as a client stored it: the body and its metadata."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
+
+from dynamo.core.quorum import Conflicts
 
 Link = tuple[bytes, bytes, bytes]
 """Bucket, key and tag of a link to another object (Riak's `Link` header)."""
@@ -34,6 +36,8 @@ class Value:
         datatype_state: the encoded state of a data type; empty in plain objects. No client can
             write it.
         deleted: this is a tombstone; the body and metadata are empty.
+        policy: whether its bucket kept siblings or showed the latest value when it was written
+            (`conflicts.py`). None if that is not recorded, as by releases up to 0.5.0.
 
     Texts hold header bytes decoded with `surrogateescape`.
     """
@@ -48,6 +52,7 @@ class Value:
     expires_at_ms: int | None = None
     datatype_state: bytes = b""
     deleted: bool = False
+    policy: Conflicts | None = field(default=None, compare=False)
 
     def is_alive(self, now_ms: int) -> bool:
         """Whether this is not a tombstone and has not expired at this cluster time."""
@@ -60,6 +65,11 @@ class Value:
     def has_expired(self, now_ms: int) -> bool:
         """Whether the value's TTL has run out. False for a tombstone."""
         return not self.deleted and not self.is_alive(now_ms)
+
+    @property
+    def is_kept_as_sibling(self) -> bool:
+        """Whether it was written to stay beside concurrent values, as a data type always is."""
+        return self.policy is Conflicts.SIBLINGS or bool(self.datatype_state and not self.deleted)
 
     @property
     def is_touch(self) -> bool:
@@ -82,13 +92,14 @@ def make_value(
     expires_at_ms: int | None = None,
     datatype_state: bytes = b"",
     deleted: bool = False,
+    policy: Conflicts | None = None,
 ) -> Value:
     """Construct a `Value` five times as fast, by bypassing the frozen dataclass's `__init__`."""
     value: Any = _Unfrozen()
     value.body, value.content_type, value.content_encoding = body, content_type, content_encoding
     value.meta, value.links, value.indexes = meta, links, indexes
     value.modified_at_ms, value.expires_at_ms = modified_at_ms, expires_at_ms
-    value.datatype_state, value.deleted = datatype_state, deleted
+    value.datatype_state, value.deleted, value.policy = datatype_state, deleted, policy
     value.__class__ = Value
     return value  # type: ignore[no-any-return]
 

@@ -38,6 +38,7 @@ from dynamo.node.sync.verifier import LostKeyVerifier
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired import ExpiredKeyCollector
+from dynamo.node.tombstones.hidden import drop_hidden_values
 from dynamo.node.tombstones.questions import TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
@@ -108,7 +109,8 @@ class Maintenance:
             stores.trees, stores.objects, self.pacer, partitions=view.ring.partitions
         )
         upkeep = ChunkUpkeep(ctx, view, stores, send)
-        self.scrubber.on_object.append(upkeep.check)
+        drop_hidden = partial(drop_hidden_values, view, time, stores.objects)
+        self.scrubber.on_object += [upkeep.check, drop_hidden]
         rounds = ClockRounds(
             ctx,
             view,
