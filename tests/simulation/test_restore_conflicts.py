@@ -73,6 +73,20 @@ def test_a_key_of_another_cluster_is_merged_or_named(old, new, outcome, read, sh
     run(scenario)
 
 
+@pytest.mark.parametrize("old", ["RPUSH k a b", JOBS], ids=["small", "large"])
+def test_a_queue_that_a_worker_has_emptied_is_named(old):
+    [dump] = dumps_after(old)
+
+    async def scenario(world):
+        await redis(world, "n1", "RPUSH k x", "LPOP k")
+        assert await restore(world, dump) == "conflict"
+        assert await restore(world, dump, replace=True) == "restored"
+        assert await redis(world, "n3", "LLEN k", "DEL k") == [len(old.split()) - 2, 1]
+        assert await restore(world, dump, replace=True) == "deleted"
+
+    run(scenario)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("properties", [{"r": 2}, {"r": 1}], ids=["ordered", "merged"])
 def test_large_keys_are_merged_although_a_primary_has_missed_the_chunks(properties):

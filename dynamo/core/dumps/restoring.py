@@ -3,7 +3,8 @@
     the live key                                          outcome
     is missing, or is an earlier state of the dumped      restored
     is a later state of the dumped, or shows all of it    kept
-    is deleted                                            deleted; with `undelete`, restored
+    is deleted, and may have had the dumped values        deleted; with `undelete`, restored
+    is deleted, and has not seen them                     conflict; with either option, restored
     can be merged so that all of both is kept             restored
     is anything else                                      conflict; with `replace`, restored
 
@@ -89,7 +90,7 @@ def restored(
         keeps_dots = not is_own and dumped.clock().covers(held.clock())
         return "restored", dumped if keeps_dots else _replace_with_dumped(dumped, held)
     if not live.shown:
-        outcome: Outcome = "deleted"
+        outcome: Outcome = "deleted" if undelete or _covers(held.seen(), old.seen) else "conflict"
     elif _covers(held.seen() if is_own else live.seen, old.seen):
         if _is_later_state(old, live) or _is_contained(old, live):
             return "kept", held
@@ -215,6 +216,12 @@ def _can_merge(
             and can_join(old.content, live.content, common)
         )
     if any(value.datatype_state for value in old.shown + live.shown):
+        return False
+    # A value that a newer one has beaten would end with it.
+    if conflicts is Conflicts.SIBLINGS and any(
+        value.policy is Conflicts.LATEST and expiry.end_ms(value) < expiry.NEVER_MS
+        for value in old.values + live.values
+    ):
         return False
     # The dumped value is not the newer one, so it may have been deleted before the live write.
     if is_own and old.written_ms <= live.written_ms:

@@ -197,15 +197,19 @@ def test_of_two_dumps_of_its_own_cluster_the_newer_value_is_never_left_out(order
 
 
 @pytest.mark.parametrize("is_own", [False, True])
-def test_a_key_stays_deleted_whatever_its_tombstone_has_seen(is_own):
+@pytest.mark.parametrize(("has_seen", "outcome"), [(True, "deleted"), (False, "conflict")])
+def test_a_key_stays_deleted_and_is_named_unless_its_tombstone_has_seen_the_values(
+    is_own, has_seen, outcome
+):
     dumped = EMPTY.write(b"a" * 8, encode_value(Value(body=b"old", modified_at_ms=9)), {}, 0)
-    held = EMPTY.write(b"b" * 8, encode_value(Value(body=b"", deleted=True)), {}, 0)
+    seen = dumped.seen() if has_seen else {}
+    held = EMPTY.write(b"b" * 8, encode_value(Value(body=b"", deleted=True)), seen, 0)
     outcomes = [
         restored(dumped, held, policy, 10, is_own=is_own, undelete=undelete)[0]
         for policy in (Conflicts.SIBLINGS, Conflicts.LAST_WRITE_WINS)
         for undelete in (False, True)
     ]
-    assert outcomes == ["deleted", "restored"] * 2
+    assert outcomes == [outcome, "restored"] * 2
 
 
 def test_reissued_values_keep_their_touch_and_the_winner_of_a_tie():

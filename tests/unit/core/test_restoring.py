@@ -3,6 +3,7 @@
 import pytest
 
 from dynamo.core.codec import encode_value
+from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.moment import Moment
@@ -11,7 +12,9 @@ from dynamo.core.datatypes.operations import (
     AddInteger,
     AddScores,
     Assign,
+    Delete,
     Observe,
+    Pop,
     PushElements,
     SetText,
     Touch,
@@ -127,3 +130,44 @@ def test_an_import_leaves_a_key_alone_that_was_written_after_its_read(first):
         operations = RedisWrite(value, left_ms=99, is_list=is_list).operations(20)
         assert written(A, 20, *operations, state=held) is held
         assert shown(written(A, 20, *operations)) == value
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+@pytest.mark.parametrize(
+    ("fill", "empty"),
+    [
+        (PushElements((b"a",)), Pop(Kind.LIST, 1)),
+        (sadd(b"a"), Delete()),
+        (hset(a=b"1"), Delete()),
+        (INCR, Touch(40)),
+    ],
+)
+def test_an_emptied_key_excuses_only_the_values_that_it_may_have_had(fill, empty, is_own):
+    dumped, how = written(A, 10, fill), {"is_own": is_own, "undelete": False}
+    assert restore(dumped, written(B, 30, empty, state=dumped), **how) == ("deleted", None)
+    held = written(B, 30, empty, state=written(B, 20, fill))
+    assert restore(dumped, held, **how) == ("conflict", None)
+    for option in ("undelete", "replace"):
+        outcome, after = restore(dumped, held, **{**how, option: True})
+        assert (outcome, shown(after)) == ("restored", shown(dumped))
+
+
+def put(state, actor, at_ms, body, **more):
+    value = encode_value(Value(body=body, modified_at_ms=at_ms, **more))
+    return state.write(actor, value, state.seen(), 5)
+
+
+def test_a_later_dump_of_the_own_cluster_replaces_only_what_an_earlier_one_has_restored():
+    def restore_own(dumped, held):
+        return restore(dumped, held, Conflicts.LATEST, is_own=True, undelete=False)
+
+    monday = put(EMPTY, A, 10, b"monday")
+    tuesday, (_, held) = put(monday, A, 30, b"tuesday"), restore_own(monday, EMPTY)
+    _, after = restore_own(tuesday, held)
+    assert [value.body for _, value in visible_values(after, Conflicts.LATEST)] == [b"tuesday"]
+    assert restore_own(tuesday, put(held, B, 20, b"of a client")) == ("conflict", None)
+
+
+def test_a_value_is_not_merged_with_a_newer_one_whose_expiry_would_end_it():
+    held = put(EMPTY, B, 20, b"new", expires_at_ms=99, policy=Conflicts.LATEST)
+    assert restore(put(EMPTY, A, 10, b"old"), held) == ("conflict", None)
