@@ -69,3 +69,20 @@ def test_one_primary_that_has_answered_is_enough() -> None:
         assert await read(world, NodeId(first)) == (True, 1)
 
     in_world(1, Options(nodes=5), scenario)
+
+
+def test_a_primary_that_is_being_refilled_is_not_one_that_has_answered() -> None:
+    async def scenario(world: World) -> None:
+        await world.start_all()
+        wiped, *keepers = primaries(world.node("n1"), KEY)
+        await put(world, wiped, KEY, "x", WriteQuorum(n=3, w=3))
+        for name in (wiped, *keepers):
+            world.crash(name)
+        world.wipe(wiped)
+        await world.start(wiped)
+        await asyncio.sleep(3 * NOTICED_S)
+        assert not world.node(wiped).stores.refill.is_over
+        for name in sorted({*world.names} - {*keepers}):
+            assert await read(world, name) == (False, 0)
+
+    in_world(1, Options(nodes=5, seeds=5), scenario)

@@ -7,11 +7,11 @@ from collections import deque
 import pytest
 
 from chaos.simulation.world import Options, until
-from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Pop, Update
+from dynamo.core.datatypes.operations import AddInteger, Pop, Update
 from dynamo.core.ids import Key
-from dynamo.errors import DeadlineExceeded
+from dynamo.errors import DeadlineExceeded, QuorumError
 from dynamo.node.extensions.updates.groups import OPERATIONS_MAX
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import Error, RedisConnection, redis
@@ -231,3 +231,25 @@ def test_pipelines_at_both_ends_of_a_large_list_answer_as_a_deque():
                     commands.append(f"{end}POP k")
                     wanted.append((model.pop if end == "R" else model.popleft)() if model else None)
             assert await redis(world, nodes[1], *commands, "LRANGE k 0 -1") == [*wanted, [*model]]
+
+
+@pytest.mark.parametrize("asked", [{"w": 3}, {"dw": 3}], ids=str)
+@pytest.mark.parametrize("place", [0, 1])
+def test_a_member_keeps_its_own_quorum(asked, place):
+    @story
+    async def _(world, nodes):
+        def increments(api):
+            options = [NO_OPTIONS, NO_OPTIONS]
+            options[place] = RequestOptions(**asked)
+            update = Update((AddInteger(Kind.STRING, 1),))
+            requests = [api.datatypes.update(KEY, update, one, 2.0) for one in options]
+            return asyncio.gather(*map(result_of, requests), return_exceptions=True)
+
+        async def result_of(request):
+            return await request
+
+        world.crash(nodes[2])
+        await until(lambda: nodes[2] not in world.node(nodes[0]).view.reachable, within_s=30)
+        answers = await world.ask(nodes[0], increments)
+        assert isinstance(answers[place], QuorumError)
+        assert not isinstance(answers[1 - place], Exception)
