@@ -6,7 +6,10 @@ are right, and a node that has lost data knows it.
 
 import asyncio
 from collections import Counter
+from contextlib import suppress
 
+from chaos.simulation.process import ProcessDied
+from dynamo.errors import DynamoError
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.redis_clients import Error, send
 
@@ -55,6 +58,14 @@ class FeatureClients:
             world.service.note(kind, node, began_s, failure)
         world.trace.note(f"{commands!s:.300} at {node} from {began_s:.6f}: {replies!s:.300}")
         return replies
+
+    async def try_at(self, request):
+        """The result of a request to the `Api` of any node; None if it fails, as it may."""
+        node = self.rng.choice(self.world.names)
+        with suppress(DynamoError, ProcessDied, TimeoutError):
+            if node in self.world.machines and self.world.machines[node].serving:
+                return await asyncio.wait_for(self.world.ask(node, request), 30)
+        return None
 
     async def repeat(self, step, until_s, pause_s):
         """Take one step after the other, with pauses of that mean."""

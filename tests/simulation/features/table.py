@@ -1,7 +1,10 @@
 """The features that bring their own clients and rules to the swarm (`clients.py`), by name."""
 
 from tests.simulation.features.copies import CopyClients
+from tests.simulation.features.policies import PolicyClients
 from tests.simulation.features.pubsub import PubSubClients
+from tests.simulation.features.refusals import RefusalClients
+from tests.simulation.features.restores import RestoreClients
 from tests.simulation.features.unseen import UnseenClients
 from tests.simulation.keys.clients import KeyClients
 
@@ -10,4 +13,7 @@ FEATURES = {
     "copies": CopyClients,
     "pubsub": PubSubClients,
     "unseen": UnseenClients,
+    "policies": PolicyClients,
+    "restores": RestoreClients,
+    "refusals": RefusalClients,
 }
