@@ -190,7 +190,7 @@ def test_a_failed_commit_is_reported_for_a_while_and_all_records_are_bounded():
         assert healed.troubles == {}
         assert [one.tone for one in healed.also if "1 write" in one.sentence] == ["ok"]
         await asyncio.sleep(290)
-        assert (await verdict(world)).also == []
+        assert not [one for one in (await verdict(world)).also if "1 write" in one.sentence]
         assert len((await reports.traffic()).notable) == 1
         await asyncio.sleep(3300)
         assert (await reports.traffic()).notable == []

@@ -203,6 +203,8 @@ async def test_a_tombstone_that_says_what_it_saw_is_an_ordinary_one_among_plain_
         await talk.ask("DELETE", path, {"X-Riak-Vclock": seen})
         assert (await talk.get(path)).status == 300
         await talk.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":false}}')
+        assert (await talk.get(path)).body == b"concurrent"
+        await talk.ask("DELETE", path)
         assert (await talk.get(path)).status == 404
 
 
