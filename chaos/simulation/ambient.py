@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import time_machine
 
+from chaos.errors import SettingError
 from chaos.simulation.interception import Handler, Site, intercepted
 from chaos.simulation.seal import GUARDED_SITES, SHARED_GENERATOR_METHODS
 from chaos.simulation.world import EPOCH_MS, World
@@ -62,7 +63,13 @@ def simulated_time_and_randomness(world: World) -> Iterator[None]:
         undo.enter_context(intercepted(sites, handlers))
         undo.callback(_SHARED_GENERATOR.setstate, _SHARED_GENERATOR.getstate())
         _SHARED_GENERATOR.seed(rng.getrandbits(64))
-        wall = undo.enter_context(time_machine.travel(0, tick=False))
+        try:
+            wall = undo.enter_context(time_machine.travel(0, tick=False))
+        except RuntimeError as error:  # freezegun is active
+            raise SettingError(
+                f"the simulation cannot set the clock: {error} Freeze the time inside the test, or"
+                " not at all."
+            ) from None
         undo.enter_context(
             replaced(wall, "time_ns", lambda: EPOCH_MS * 10**6 + int(world.true_s() * 1e9))
         )

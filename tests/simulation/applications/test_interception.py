@@ -12,6 +12,7 @@ from unittest import mock
 
 import pytest
 
+from chaos.errors import SettingError
 from chaos.simulation.application import Application, application
 from chaos.simulation.loop import simulate
 from chaos.simulation.seal import GUARDED_SITES, Escaped
@@ -121,6 +122,17 @@ def test_a_module_imported_in_a_simulation_works_after_it(monkeypatch):
     in_application(lambda: exec(source, vars(module)))
     module.Waiter().sleep(0)
     copy.deepcopy(module.sleep)(0)
+
+
+def test_a_clock_that_is_frozen_already_is_named_and_nothing_stays_replaced():
+    refusal = RuntimeError("time-machine cannot start when freezegun is active.")
+    real = time.monotonic
+    with (
+        mock.patch("time_machine.travel", side_effect=refusal),
+        pytest.raises(SettingError, match="freezegun"),
+    ):
+        in_application(print)
+    assert time.monotonic is real
 
 
 def test_other_threads_keep_real_sockets_and_randomness():
