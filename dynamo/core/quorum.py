@@ -1,24 +1,12 @@
 """Quorums: what a read or write asks for (Dynamo 4.5, 4.6). `tally.py` counts the replies."""
 
-import enum
 from dataclasses import dataclass
 from functools import cached_property
 
+from dynamo.core.values import Conflicts as Conflicts
+
 N_MAX = 64
 """The highest N that a bucket can have; clusters use 3 to 5."""
-
-
-class Conflicts(enum.IntEnum):
-    """How a bucket treats concurrent values of a key. Nodes send each other these numbers."""
-
-    SIBLINGS = 0
-    """All are kept and returned (`allow_mult`)."""
-
-    LATEST = 1
-    """All are kept, the newest by wall clock is returned, and the next write replaces all."""
-
-    LAST_WRITE_WINS = 2
-    """As `LATEST`, and a write gets a later time than every value its coordinator holds. Lossy."""
 
 
 @dataclass(frozen=True, kw_only=True)

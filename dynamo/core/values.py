@@ -1,9 +1,8 @@
 """A value as a client stored it: the body and its metadata."""
 
+import enum
 from dataclasses import dataclass, field
 from typing import Any
-
-from dynamo.core.quorum import Conflicts
 
 Link = tuple[bytes, bytes, bytes]
 """Bucket, key and tag of a link to another object (Riak's `Link` header)."""
@@ -17,6 +16,19 @@ TOUCH_TYPE = "touch"
 
 
 _ENTRY_BYTES = 4  # about what the encoding of a value adds to each text
+
+
+class Conflicts(enum.IntEnum):
+    """How a bucket treats concurrent values of a key. Nodes send each other these numbers."""
+
+    SIBLINGS = 0
+    """All are kept and returned (`allow_mult`)."""
+
+    LATEST = 1
+    """All are kept, the newest by wall clock is returned, and the next write replaces all."""
+
+    LAST_WRITE_WINS = 2
+    """As `LATEST`, and a write gets a later time than every value its coordinator holds. Lossy."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
