@@ -6,6 +6,7 @@ two, so a condition does not protect against a race.
 
 import re
 from collections.abc import Mapping
+from datetime import UTC, datetime
 from email.utils import mktime_tz, parsedate_tz
 from functools import lru_cache
 from typing import NamedTuple
@@ -244,8 +245,11 @@ def seconds_of(date: str | None) -> int | None:
     if date is None:
         return None
     try:
-        parsed = parsedate_tz(date)
-        return None if parsed is None else int(mktime_tz(parsed))
+        if (parsed := parsedate_tz(date)) is None:
+            return None
+        # `mktime_tz` takes any day and hour, and `datetime` raises. Second 60 is a leap second.
+        datetime(*parsed[:5], 59 if parsed[5] == 60 else parsed[5], tzinfo=UTC)
+        return int(mktime_tz(parsed))
     except (ValueError, OverflowError, TypeError, IndexError):
         return None
 

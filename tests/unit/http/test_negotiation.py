@@ -197,11 +197,13 @@ def test_conditions_on_what_is_not_there(headers, failed):
         ("Thursday, 01-Jan-70 00:00:10 GMT", 10),
         ("Thu Jan  1 00:00:10 1970", 10),
         ("Thu, 99 Jan 1970 99:00:10 GMT", None),
+        ("Mon, 30 Feb 1970 00:00:10 GMT", None),
+        ("Thu, 01 Jan 1970 23:59:60 GMT", 86_400),
         ("Mon, 01 Jan 99999999999 00:00:00 GMT", None),
     ],
 )
 def test_dates_are_seconds(date, seconds):
-    assert seconds_of(date) == seconds or (date is not None and "99" in date)
+    assert seconds_of(date) == seconds
 
 
 @given(date=st.text(max_size=40))
