@@ -8,10 +8,12 @@ import time
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from tests.search import GARBAGE_OBJECTS_MIN, SEARCH
+
+pytest_plugins = ["tests.isolation.plugin"]
 
 TESTS = Path(__file__).parent
 
@@ -25,7 +27,7 @@ USUAL_FRACTION_OF_SEEDS = 1 / 4
 """Of a simulation's `parametrize("seed", range(n))`. A list of seeds always runs whole."""
 
 # How long an example takes says more about the machine than about the code.
-_COMMON = settings(deadline=None, print_blob=True)
+_COMMON = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.register_profile("usual", _COMMON, max_examples=50, derandomize=True)
 settings.register_profile("thorough", _COMMON, max_examples=500, derandomize=False)
 
@@ -78,17 +80,29 @@ def pytest_collection():
         gc.enable()
 
 
+def pytest_ignore_collect(collection_path, config):
+    """A run of the quick tests does not import the files that have none."""
+    if config.option.markexpr == "quick" and collection_path.match("test_*.py"):
+        is_wanted = _is_in_quick_folder(collection_path)
+        return None if is_wanted or b"mark.quick" in collection_path.read_bytes() else True
+    return None
+
+
+def _is_in_quick_folder(path):
+    folder = path.relative_to(TESTS).parts[0]
+    return folder in QUICK_FOLDERS and not path.is_relative_to(LAB_UNIT_FOLDER)
+
+
 @pytest.hookimpl(tryfirst=True)  # before `-m` looks at the markers
 def pytest_collection_modifyitems(config, items):
     kept, left_out = [], []
     for item in items:
         markers = {marker.name for marker in item.iter_markers()}
         folder = item.path.relative_to(TESTS).parts[0]
-        is_of_lab = item.path.is_relative_to(LAB_UNIT_FOLDER)
         is_thorough = "thorough" in markers or (folder == "simulation" and _is_further_seed(item))
         if is_thorough:
             item.add_marker("thorough")
-        elif folder in QUICK_FOLDERS and "slow" not in markers and not is_of_lab:
+        elif _is_in_quick_folder(item.path) and "slow" not in markers:
             item.add_marker("quick")
         if "linux" in markers and sys.platform != "linux":
             item.add_marker(pytest.mark.skip(reason="needs Linux"))
@@ -108,12 +122,6 @@ def _is_further_seed(item):
 
 def pytest_runtest_setup(item):
     random.seed(f"{SEARCH.seed} {item.nodeid}")
-
-
-@pytest.fixture
-def patient_sandbox(monkeypatch):
-    """Scripts in this process get 10 s of CPU, so that their outcome is the same on any machine."""
-    monkeypatch.setattr("dynamo.lua.sandbox.STEPS_MAX", 10**7)
 
 
 def pytest_terminal_summary(terminalreporter, config):

@@ -168,7 +168,6 @@ def test_a_link_that_leads_past_the_mesh_makes_a_run_invalid(
     assert broken.get("the lab's faults passed their self-test") == "invalid", broken
 
 
-@pytest.mark.quick
 def test_the_sound_store_passes_a_short_experiment(toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "half-split", "--cut", "drop") == (PASS, {})
 

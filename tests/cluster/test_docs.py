@@ -144,13 +144,7 @@ def _types_verbs(trials: list[Trial]) -> bool:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    "trials",
-    [
-        pytest.param(trials, id=name, marks=pytest.mark.quick if name == README.name else ())
-        for name, trials in _readings().items()
-    ],
-)
+@pytest.mark.parametrize("trials", _readings().values(), ids=_readings())
 async def test_commands_print_what_the_pages_show(trials: list[Trial], tmp_path: Path) -> None:
     base_port = free_base_port(8) + 1  # the demo's page is below the nodes, the recipes are above
     (tmp_path / "docs").symlink_to(ROOT / "docs")

@@ -16,7 +16,7 @@ from dynamo.lua.sandbox import Sandbox
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.search import SEARCH, sized
 
-pytestmark = [needs_redis, pytest.mark.usefixtures("patient_sandbox")]
+pytestmark = needs_redis
 
 SHOW = """local function show(v) if type(v) == 'number' then return ('%.17g'):format(v) end
 if type(v) == 'string' then return '"' .. v .. '"' elseif type(v) == 'function' then return 'f' end

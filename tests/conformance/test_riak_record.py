@@ -44,7 +44,6 @@ def groups() -> list[Group]:
     return [Group(name, group["why"], group["answers"]) for name, group in said.items()]
 
 
-@pytest.mark.quick
 @pytest.mark.cluster
 async def test_only_listed_exchanges_differ_from_the_record_and_only_as_listed(
     tmp_path: Path,

@@ -7,7 +7,7 @@ import pytest
 from tests.deployment.hosts import ROOT
 from tests.manual.references import DOCS, metrics_page, scrape
 
-pytestmark = [pytest.mark.quick, pytest.mark.cluster, pytest.mark.linux]
+pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 
 
 async def test_every_metric_that_is_named_exists_and_the_reference_has_all(tmp_path):

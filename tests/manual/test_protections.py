@@ -1,6 +1,8 @@
 """Each "cannot" in the table of docs/operate/security.md names the tests that show it."""
 
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 TESTS = Path(__file__).parent.parent
@@ -52,6 +54,16 @@ def test_each_protection_in_the_manual_has_its_tests():
     table = page.partition("| who | cannot | can |")[2].partition("\n\n")[0]
     cells = re.findall(r"^\| .*? \| (.*?) \|", table, re.MULTILINE)
     assert {claim for cell in cells for claim in cell.split("; ")} == SHOWN_BY.keys()
-    for tests in SHOWN_BY.values():
-        for file, name in tests:
-            assert f"def test_{name}" in (TESTS / file).read_text(), (file, name)
+    assert all(SHOWN_BY.values())
+
+
+def test_the_tests_of_the_protections_run_and_pass():
+    """A test that is skipped, expected to fail or left to `--thorough` shows nothing."""
+    tests = sorted({test for tests in SHOWN_BY.values() for test in tests})
+    files = sorted({file for file, _ in tests})
+    names = " or ".join(f"test_{name}" for _, name in tests)
+    command = [sys.executable, "-m", "pytest", "-q", "-rA", "-pno:cacheprovider", "-k", names]
+    done = subprocess.run([*command, *files], cwd=TESTS, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert not re.search(r"^(SKIPPED|XFAIL)", done.stdout, re.MULTILINE), done.stdout
+    assert [test for test in tests if "PASSED {}::test_{}".format(*test) not in done.stdout] == []

@@ -248,7 +248,13 @@ REAL_WORLD: dict[str, Callable[[], Any]] = {
 }
 
 
-@pytest.mark.parametrize("what", REAL_WORLD)
+@pytest.mark.parametrize(
+    "what",
+    [
+        pytest.param(what, marks=pytest.mark.slow if what == "subprocess.Popen" else ())
+        for what in REAL_WORLD
+    ],
+)
 def test_the_real_world_is_out_of_reach(what: str) -> None:
     async def main(loop: VirtualLoop) -> None:
         REAL_WORLD[what]()

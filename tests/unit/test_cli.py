@@ -88,6 +88,7 @@ def test_every_option_is_explained(command: str) -> None:
     assert [option.name for option in options if not option.help] == []
 
 
+@pytest.mark.slow
 def test_python_m_dynamo_is_the_same_command() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "dynamo", "nonsense"], capture_output=True, text=True, check=False
@@ -263,6 +264,7 @@ def test_a_file_has_the_type_that_its_name_says(
     assert (asked[0][1]["body"], asked[0][1]["content_type"]) == (b"\x89PNG", content_type)
 
 
+@pytest.mark.slow
 def test_serving_a_node_loads_neither_tables_nor_the_client() -> None:
     program = "import dynamo.cli, dynamo.serve, sys; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)

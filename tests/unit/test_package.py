@@ -21,6 +21,7 @@ def test_an_unknown_name_is_an_attribute_error():
         _ = dynamo.Klient
 
 
+@pytest.mark.slow
 def test_the_package_alone_loads_no_http_library():
     script = "import dynamo, sys; sys.exit('aiohttp' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", script], check=False, timeout=60).returncode == 0

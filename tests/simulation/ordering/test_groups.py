@@ -104,6 +104,7 @@ class TestMembers:
             replies = await send(world, nodes[1], ["INCR k", fails, "LPOP k"] * 4)
             assert replies[::3] == [1, 2, 3, 4]
 
+    @pytest.mark.script_limit
     def test_an_endless_script_does_not_use_the_time_of_the_next(self, send):
         @story
         async def _(world, nodes):

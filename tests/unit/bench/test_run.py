@@ -186,7 +186,7 @@ async def test_a_preload_that_gets_nowhere_says_why() -> None:
     plan = replace(
         a_plan(NodeAddress(host="127.0.0.1", port=unused_port())), preload=True, timeout_s=0.1
     )
-    with pytest.raises(BenchFailed):
+    with pytest.raises(BenchFailed, match=rf"0 of {plan.keys} keys.*refused"):
         await run(plan, environment(), ())
 
 
@@ -315,6 +315,7 @@ def server_in_a_thread() -> Iterator[str]:
 SHORT = ["--connections=2", "--duration-s=0.2", "--warmup-s=0", "--keys=5"]
 
 
+@pytest.mark.slow
 def test_the_command_prints_json_and_a_table() -> None:
     with server_in_a_thread() as url:
         result = CliRunner().invoke(bench, ["--node", url, *SHORT, "--r=1", "--json", "-"])
@@ -346,6 +347,7 @@ def test_more_connections_than_files_may_be_open_are_refused(
     assert result.stderr.count("\n") == 1
 
 
+@pytest.mark.slow
 def test_the_environment_may_name_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     with server_in_a_thread() as url:
         monkeypatch.setenv("DYNAMO_NODES", f"{url},{url}")
@@ -353,6 +355,7 @@ def test_the_environment_may_name_the_nodes(monkeypatch: pytest.MonkeyPatch) -> 
     assert len(json.loads(result.stdout)["plan"]["nodes"]) == 2
 
 
+@pytest.mark.slow
 def test_the_command_fails_if_nothing_worked() -> None:
     url = f"http://127.0.0.1:{unused_port()}"
     options = ["--node", url, *SHORT, "--timeout-s=0.2"]
@@ -362,6 +365,7 @@ def test_the_command_fails_if_nothing_worked() -> None:
     assert result.exit_code == 1
 
 
+@pytest.mark.slow
 def test_the_command_takes_node_lists() -> None:
     with server_in_a_thread() as one, server_in_a_thread() as two:
         nodes = ["--node", f"{one},{two}", "--node", one]

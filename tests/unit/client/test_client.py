@@ -254,6 +254,7 @@ async def test_a_silent_endpoint_gets_one_read_and_no_write() -> None:
     assert asked == [1, 3, 0, 3]
 
 
+@pytest.mark.linux
 async def test_an_endpoint_that_takes_no_connection_is_passed_over() -> None:
     """As a host does whose packets are dropped: with a full backlog nobody answers a SYN."""
     with socket.socket() as full, socket.socket() as first, socket.socket() as second:

@@ -137,6 +137,7 @@ with SyncClient(sys.argv[1:], timeout_s=5) as client:
 """
 
 
+@pytest.mark.slow
 async def test_forked_workers_get_their_own_answers_and_their_exit_does_not_harm_the_parent():
     async with node(shows_its_key) as one:
         process = await asyncio.create_subprocess_exec(

@@ -2,6 +2,7 @@
 
 import errno
 import fcntl
+import io
 import os
 import shlex
 import shutil
@@ -14,7 +15,7 @@ from unittest.mock import Mock
 
 import pytest
 import yaml
-from click.testing import CliRunner, _NamedTextIOWrapper
+from click.testing import CliRunner
 
 from dynamo.cli import main
 from dynamo.commands.prepare import directory
@@ -145,12 +146,16 @@ def test_names_ipv6_zones_and_ports_reach_all_files(tmp_path):
     assert f"DYNAMO_CA_FILE={shop}/ca.pem" in shlex.split((shop / "admin.env").read_text())
 
 
-def test_partitions_are_never_chosen_unseen(tmp_path, monkeypatch):
+class Terminal(io.BytesIO):
+    def isatty(self):
+        return True
+
+
+def test_partitions_are_never_chosen_unseen(tmp_path):
     assert "never change" in prepare(tmp_path / "shop", *THREE, status=2)
-    monkeypatch.setattr(_NamedTextIOWrapper, "isatty", lambda stream: stream.name == "<stdin>")
-    prepare(tmp_path / "shop", *THREE, "--partitions", "100", status=2)
+    prepare(tmp_path / "shop", *THREE, "--partitions", "100", status=2, typed=Terminal())
     assert contents(tmp_path) == {}
-    assert "never change" in prepare(tmp_path / "shop", *THREE, typed="100\n128\n")
+    assert "never change" in prepare(tmp_path / "shop", *THREE, typed=Terminal(b"100\n128\n"))
     assert load(tmp_path / "shop/n1/node.toml").cluster.partitions == 128
 
 

@@ -176,6 +176,7 @@ def test_a_directory_in_use_is_refused_and_left_alone(tmp_path: Path, fresh: boo
     assert (tmp_path / "n1" / "kept").exists()
 
 
+@pytest.mark.slow
 def test_a_directory_stays_taken_while_a_process_that_inherited_it_lives(tmp_path: Path) -> None:
     directory = ClusterDirectory(tmp_path, nodes=1, fresh=False)
     heir = subprocess.Popen(

@@ -76,6 +76,7 @@ def shell(script):
     return "sh", "-c", script
 
 
+@pytest.mark.slow
 async def test_a_process_is_started_again_until_its_node_has_left(tmp_path, monkeypatch):
     monkeypatch.setattr(supervisor, "PAUSE_S_MIN", 0.001)
     runs = tmp_path / "runs"
@@ -84,11 +85,13 @@ async def test_a_process_is_started_again_until_its_node_has_left(tmp_path, monk
     assert runs.read_text() == "\n" * REMOVED_STATUS
 
 
+@pytest.mark.slow
 async def test_the_supervisor_gives_up_if_no_process_can_start():
     with pytest.raises(StartupError):
         await asyncio.wait_for(Supervisor({"n1": ["false"], "n2": ["/nowhere"]}).run(), 30)
 
 
+@pytest.mark.slow
 async def test_a_process_that_ignores_the_stop_is_killed(tmp_path, monkeypatch):
     monkeypatch.setattr(supervisor, "STOP_S_MAX", 0.01)
     stubborn = Supervisor({"n1": shell(f"trap '' TERM; : > {tmp_path}/runs; read never")})

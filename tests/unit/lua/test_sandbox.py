@@ -54,6 +54,8 @@ def run(source, call=lambda words: list(words), work=None):
         "local t = {} for i = 1, 50 do t = {t, t} end return cjson.encode(t)",
     ],
 )
+@pytest.mark.script_limit
+@pytest.mark.slow
 def test_endless_work_is_ended_soon_and_counted(source):
     began_s, work = time.process_time(), Steps()
     work.steps = STEPS_MAX * 4 // 5  # as after other scripts of a MULTI
@@ -76,14 +78,12 @@ def test_endless_work_is_ended_soon_and_counted(source):
         LONG % "a" + "return cmsgpack.pack({s, s, s})",
     ],
 )
-@pytest.mark.usefixtures("patient_sandbox")
 def test_memory_is_bounded_and_the_next_script_has_all_of_it(source):
     assert f"has {BYTES_MAX} bytes" in run(source)
     assert run("return #redis.call(string.rep('x', 1e6))[1]") == b":1000000\r\n"
 
 
 @pytest.mark.parametrize("size_bytes", [2**10, 2**20, 2**21 - 100])
-@pytest.mark.usefixtures("patient_sandbox")
 def test_garbage_does_not_count_as_memory(size_bytes):
     source = f"local s = ('x'):rep({size_bytes}) for i = 1, 20 do local t = s .. i end"
     assert run(f"{source} return #redis.call('get')") == b":1\r\n"
@@ -93,6 +93,8 @@ SIMILAR = tuple(b"x".join(b"%c" % one for one in b"%016d" % n) + b"x" for n in r
 
 
 @pytest.mark.parametrize("as_reply", [False, True])
+@pytest.mark.script_limit
+@pytest.mark.slow
 def test_the_clock_runs_while_values_are_handed_to_lua(as_reply):
     """Lua's hash skips the bytes in which these differ."""
     script = Script(b"return #redis.call('get')", (), () if as_reply else SIMILAR, ())
@@ -103,7 +105,7 @@ def test_the_clock_runs_while_values_are_handed_to_lua(as_reply):
     assert time.process_time() - began_s < 1
 
 
-@pytest.mark.usefixtures("patient_sandbox")
+@pytest.mark.slow
 def test_100_kb_of_json_cost_less_than_4_million_additions():
     """They cost about 2 million. A bound in seconds would measure the machine."""
 
@@ -117,6 +119,8 @@ def test_100_kb_of_json_cost_less_than_4_million_additions():
     assert any(cpu_s(json) < cpu_s(loop) for _ in range(3))
 
 
+@pytest.mark.script_limit
+@pytest.mark.slow
 def test_the_time_of_other_threads_does_not_count():
     def call(_):
         def burn():
@@ -137,7 +141,6 @@ def test_a_script_is_told_the_version_of_redis_that_a_client_is_told():
 
 
 @pytest.mark.parametrize("count", [7990, 7995, 7997, 7999])
-@pytest.mark.usefixtures("patient_sandbox")
 def test_a_command_has_as_many_words_as_unpack_gives(count):
     source = f"local t = {{}} for i = 1, {count} do t[i] = i end return redis.call(unpack(t))"
     words = tuple(b"%d" % number for number in range(1, count + 1))
@@ -167,7 +170,6 @@ def test_a_reply_that_is_too_large_for_a_script_ends_it():
         ("return loadstring('return 1')", "no loadstring"),
     ],
 )
-@pytest.mark.usefixtures("patient_sandbox")
 def test_what_would_crash_lua_is_refused(source, said):
     assert said in run(source)
 
@@ -177,14 +179,18 @@ def test_what_only_looks_dangerous_runs():
     assert run("return #'function f(a, b, c, d, ...)'") == b":27\r\n"
 
 
-OUTSIDE = """os io python debug package require loadfile dofile getfenv setfenv newproxy print
-    module getmetatable(cjson.null) getmetatable(math)"""
+OUTSIDE = "os io python debug package require loadfile dofile getfenv setfenv newproxy print module"
 
 
 @pytest.mark.parametrize("name", OUTSIDE.split())
 def test_nothing_outside_can_be_reached(name):
-    reply = run(f"return type({name})")
-    assert reply == b"$3\r\nnil\r\n" or reply.startswith("ERR user_script:1:")
+    assert lua51.LuaRuntime().eval(name) is not None, "even Lua without a sandbox lacks this name"
+    assert f"nonexistent global variable '{name}'" in run(f"return type({name})")
+
+
+@pytest.mark.parametrize("value", ["cjson.null", "math"])
+def test_shared_values_hide_their_metatables(value):
+    assert run(f"return type(getmetatable({value}))") == b"$3\r\nnil\r\n"
 
 
 SHARED = """_G string table math redis cjson cjson.null bit cmsgpack struct coroutine

@@ -15,6 +15,7 @@ def node(**settings):
     return NodeConfig(node_id="n1", data_dir=Path("data"), **settings)
 
 
+@pytest.mark.slow  # it needs a kernel with IPv6
 def test_the_ipv6_wildcard_takes_ipv4_clients_too():
     (port,) = bind_all(socket.getaddrinfo("::", 0, type=socket.SOCK_STREAM))
     with port:

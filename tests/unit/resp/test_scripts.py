@@ -63,6 +63,7 @@ async def test_the_oldest_scripts_are_dropped_from_the_cluster_and_the_cache(mon
     ],
     ids=lambda text: text[:30],
 )
+@pytest.mark.script_limit
 async def test_a_script_that_fails_has_no_effect_but_the_rest_of_its_multi_has(rest, code):
     source = f"redis.call('incr', KEYS[1]) redis.call('expire', KEYS[1], 99) {rest}"
     commands = [("SET", "k", 1), ("EVAL", source, 1, "k"), ("INCR", "k")]
@@ -115,6 +116,8 @@ async def test_at_level_2_scripts_and_their_grant_are_refused():
             await at.api.users.create("web", UserChange(grant=[Grant(Permission.SCRIPT)]))
 
 
+@pytest.mark.script_limit
+@pytest.mark.slow
 async def test_many_long_scripts_at_once_do_not_hold_the_node():
     async with front_end() as at:
         replies = await at.talk.pipeline(*[("EVAL", ENDLESS, 1, key) for key in range(40)])
@@ -132,6 +135,8 @@ async def test_a_multi_cannot_multiply_a_long_script():
         assert await at.talk.ask("GET", "k") is None
 
 
+@pytest.mark.script_limit
+@pytest.mark.slow
 async def test_scripts_of_few_instructions_and_some_milliseconds_add_up():
     """Each is too short for the clock of a script, and its work is done in C."""
     script = ("EVAL", "local s = ('x'):rep(1e5) for i = 1, 6 do s:upper() end", 1, "k")
@@ -142,6 +147,8 @@ async def test_scripts_of_few_instructions_and_some_milliseconds_add_up():
         assert await at.talk.ask(*script) is None
 
 
+@pytest.mark.script_limit
+@pytest.mark.slow
 async def test_a_command_on_a_large_key_costs_a_script_only_the_time_that_it_takes(monkeypatch):
     monkeypatch.setattr(updates, "RANKED_MAX", 8000)
     source = "redis.call('zrange', KEYS[1], 0, 0) " * 3 + "return redis.call('zpopmin', KEYS[1])"

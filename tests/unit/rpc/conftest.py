@@ -1,17 +1,17 @@
 """Connections are tested on both loops that they run on in production."""
 
 import asyncio
-import sys
-from collections.abc import Callable, Mapping
 
 import pytest
+import uvloop
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_asyncio_loop_factories() -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:
-    loops: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {"asyncio": asyncio.new_event_loop}
-    if sys.platform != "win32":
-        import uvloop
+def pytest_asyncio_loop_factories():
+    return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
 
-        loops["uvloop"] = uvloop.new_event_loop
-    return loops
+
+def pytest_itemcollected(item):
+    """uvloop reads the machine's clock."""
+    if hasattr(item, "callspec") and uvloop.new_event_loop in item.callspec.params.values():
+        item.add_marker("slow")

@@ -3,7 +3,6 @@
 import random
 import shutil
 import ssl
-import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -24,7 +23,7 @@ from dynamo.rpc.server import RpcServer
 from dynamo.rpc.wire import TcpWire
 from tests.cluster.harness import free_base_port
 from tests.unit.rpc.harness import answer_done
-from tests.unit.tls.certs import issued, loaded
+from tests.unit.tls.certs import issued, loaded, today_s
 
 IDENTITIES = {"eu": "e" * 16, "us": "f" * 16, "asia": "a" * 16}
 
@@ -128,7 +127,7 @@ def test_a_card_takes_up_the_renewal_of_its_authority_and_nothing_else(tmp_path)
     expired = (issued(tmp_path / "us", "n1", days_ago=3700) / "ca.pem").read_text()
     us, eu, stranger = (wire_of(tmp_path / name) for name in ("us", "eu", "stranger"))
     old = replace(card_of(us), authority=expired)
-    assert eu.valid_until_s(old) < time.time()
+    assert eu.valid_until_s(old) < today_s()
     assert not links(us, eu, old)
     for offered in (stranger.authority(), expired, "", "-----BEGIN CERTIFICATE-----\nx"):
         assert eu.renewed(old, offered) == expired

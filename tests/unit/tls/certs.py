@@ -1,12 +1,16 @@
 """Certificates for tests."""
 
-import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from dynamo.config import NodeConfig
 from dynamo.tls.authority import Authority
 from dynamo.tls.certificates import Certificates
+
+
+def today_s():
+    """The machine's time, by which OpenSSL judges certificates. `time.time` has a fixed date."""
+    return datetime.now(UTC).timestamp()
 
 
 def issued(directory, node, *, cluster="books", days_ago=0, hosts=(), processes=1):
@@ -18,7 +22,7 @@ def issued(directory, node, *, cluster="books", days_ago=0, hosts=(), processes=
 
 
 def loaded(
-    folder, node=None, *, cluster="books", wall_ms=lambda: int(time.time() * 1000), **settings
+    folder, node=None, *, cluster="books", wall_ms=lambda: int(today_s() * 1000), **settings
 ):
     config = NodeConfig(
         node_id=node or folder.name, data_dir=Path("x"), certs_dir=str(folder), **settings

@@ -4,7 +4,6 @@ import asyncio
 import shutil
 import ssl
 import stat
-import time
 from pathlib import Path
 
 import pytest
@@ -20,7 +19,7 @@ from dynamo.settings import load
 from dynamo.tls.authority import CA_LIFE, NODE_LIFE
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import serving
-from tests.unit.tls.certs import issued, loaded
+from tests.unit.tls.certs import issued, loaded, today_s
 
 
 def create(*words):
@@ -197,7 +196,7 @@ def test_key_and_certificate_may_be_in_separate_files_and_a_new_key_is_noticed(t
 async def test_a_node_is_not_ready_from_the_expiry_of_its_certificate_until_the_renewal(tmp_path):
     ahead_s = 0
     folder = issued(tmp_path, "n1", days_ago=799)
-    certificates = loaded(folder, wall_ms=lambda: int((time.time() + ahead_s) * 1000))
+    certificates = loaded(folder, wall_ms=lambda: int((today_s() + ahead_s) * 1000))
     async with running() as node:
         admin = Api(node, certificates=certificates).admin
         assert not admin.why_not_ready()

@@ -1,11 +1,12 @@
 """`term_regex` finds what RE2 finds."""
 
 import re
-import time
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 import re2
+from pydantic_core import core_schema
 
 from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
@@ -62,11 +63,13 @@ def test_a_pattern_matches_characters_unless_it_names_bytes(pattern, term):
 
 
 @pytest.mark.parametrize("group", [b"(a*)", b"(?P<name>a*)"])
-def test_groups_capture_nothing(group):
-    """With captures this takes seconds."""
-    began_s = time.process_time()
-    assert found(group * (1000 // len(group)) + b"$", b"a" * 200_000)
-    assert time.process_time() - began_s < 0.5
+def test_groups_capture_nothing(group, monkeypatch):
+    """With captures, 250 such groups take seconds on a long term."""
+    schema = Mock(wraps=core_schema.str_schema)
+    monkeypatch.setattr(core_schema, "str_schema", schema)
+    assert found(group * 3 + b"$", b"aaa")
+    compiled = schema.call_args.kwargs["pattern"]
+    assert compiled.count("(") == compiled.count("(?:") == 3
 
 
 @pytest.mark.parametrize(

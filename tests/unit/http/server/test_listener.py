@@ -14,6 +14,7 @@ from tests.unit.http.nodes import running, until
 from tests.unit.http.talk import connected, serving
 
 
+@pytest.mark.slow
 def test_many_connections_are_accepted_in_few_turns_of_the_loop():
     async def accepted():
         async with running() as node, serving(node) as server:

@@ -2,7 +2,6 @@
 
 import asyncio
 import functools
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import count, islice
@@ -369,7 +368,6 @@ async def test_a_scan_pauses_while_its_node_lacks_the_placement_that_replicas_de
         asyncio.get_running_loop().call_soon(on_reply, node, PlacementPassed("passed"))
 
     of_all.send = refuse
-    began_s = time.monotonic()
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(told(Scan(0, of_all)), 0.1)
-    assert 0 < asked.count(N1) <= 2 + 100 * (time.monotonic() - began_s)
+        await asyncio.wait_for(told(Scan(0, of_all)), 1)
+    assert 1 < asked.count(N1) <= 100

@@ -51,6 +51,7 @@ def test_a_second_opening_is_refused_until_the_first_ends(tmp_path):
     opened(tmp_path).close()
 
 
+@pytest.mark.slow
 def test_the_lock_of_a_process_ends_with_it(tmp_path):
     program = (
         "import pathlib, sys; from dynamo.storage.disk.directory import DataDirectory;"

@@ -81,6 +81,7 @@ async def test_a_store_that_was_closed_is_not_read_through(tmp_path, reads):
     assert reads == []
 
 
+@pytest.mark.slow
 def test_a_store_whose_process_was_killed_is_not_read_through(tmp_path, reads):
     killed = subprocess.run([sys.executable, "-c", WRITER, str(tmp_path)], check=False)
     assert killed.returncode == -9
@@ -113,6 +114,7 @@ async def test_a_copy_of_a_store_at_work_is_refused_if_it_is_of_two_moments(copy
             require_intact(copy)
 
 
+@pytest.mark.slow
 async def test_a_file_that_ends_within_a_value_is_refused(tmp_path):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     for number in range(5):  # so that there is space for the tree before the value

@@ -75,6 +75,7 @@ def copy(store, to, *, compact=False):
 
 
 @pytest.mark.parametrize("compact", [False, True])
+@pytest.mark.slow
 def test_a_copy_of_a_store_at_work_is_of_one_moment(tmp_path, *, compact):
     store = tmp_path / "store"
     store.mkdir()
@@ -119,6 +120,7 @@ async def test_a_copy_that_is_given_up_holds_nothing_back(tmp_path):
     await engine.close()
 
 
+@pytest.mark.slow
 async def test_a_reader_that_was_killed_does_not_let_the_store_grow(tmp_path):
     engine = LmdbEngine(tmp_path, durability="os", log_limits=NO_LOG)
     value = b"v" * 100_000

@@ -195,6 +195,7 @@ asyncio.run(write_until_killed())
 
 
 @pytest.mark.parametrize("durability", ["fsync", "os"])
+@pytest.mark.slow
 def test_what_was_acknowledged_survives_sigkill(tmp_path, durability):
     with subprocess.Popen(
         [sys.executable, "-c", WRITER, str(tmp_path), durability], stdout=subprocess.PIPE
