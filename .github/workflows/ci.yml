@@ -15,7 +15,8 @@ concurrency:
 jobs:
   checks:
     runs-on: ubuntu-latest
-    # .ci/run installs Debian's packages, and a test of full disks mounts a file system.
+    # .ci/run installs Debian's packages, makes a network namespace, and a test of full disks mounts a file
+    # system. The image has no newer Python, so .ci/newest lets uv download one.
     container:
       image: debian:12
       options: --privileged --init
