@@ -12,7 +12,9 @@ run. The garbage collector is off inside, since it calls finalizers when it like
 import asyncio
 import gc
 import heapq
+import inspect
 import logging
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
@@ -40,7 +42,7 @@ CALLBACKS_PER_COLLECTION = 500_000
 # How long what is cancelled at the end may take, in virtual time.
 BURIAL_S_MAX = 600.0
 
-_EAGER_TASK_FACTORY = getattr(asyncio, "eager_task_factory", None)  # from Python 3.12
+_CREATE_TASK_SIGNATURE = inspect.signature(asyncio.BaseEventLoop.create_task)
 
 
 class SimulationStuck(Exception):
@@ -198,16 +200,23 @@ class VirtualLoop(asyncio.BaseEventLoop):
         **options: Any,  # noqa: ANN401  those of `asyncio.Task` in the running Python
     ) -> asyncio.Task[T]:
         """As asyncio's, but a task factory does not reach the nodes, which are other processes."""
-        context = options.get("context")
+        if "eager_start" in options:  # a `Task` took it before `create_task` did
+            _CREATE_TASK_SIGNATURE.bind(self, coro, **options)
         if self._task_factory is not None:
-            process = process_in(context)
+            process = process_in(options.get("context"))
             if process is None or process in self.application_processes:
-                if self._task_factory is not _EAGER_TASK_FACTORY:
-                    return super().create_task(coro, **options)
-                options.setdefault("eager_start", True)  # its own tasks would hash by address
-        options["context"] = context
+                return self._create_task_by_factory(coro, options)
+        options.setdefault("context", None)
         task: asyncio.Task[T] = NumberedTask(coro, loop=self, **options)
         return task
+
+    def _create_task_by_factory(
+        self, coro: Coroutine[Any, Any, T], options: dict[str, Any]
+    ) -> asyncio.Task[T]:
+        if sys.version_info >= (3, 12) and self._task_factory is asyncio.eager_task_factory:
+            factory = asyncio.create_eager_task_factory(NumberedTask)  # a `Task` hashes by address
+            return factory(self, coro, **{"context": None, **options})
+        return super().create_task(coro, **options)
 
     def create_future(self) -> asyncio.Future[Any]:
         future = NumberedFuture(loop=self)
