@@ -17,6 +17,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from time import sleep as real_sleep
 
 import pytest
@@ -111,15 +112,22 @@ class IdleClock:
                     lambda real_s: _real_join(thread, real_s) or not thread.is_alive(), timeout
                 )
 
+        def replace(name, function):
+            # A module that is imported during this test may keep the function for later tests.
+            def dispatch(*arguments):
+                return (getattr(time, name) if self._is_stopped else function)(*arguments)
+
+            patch.setattr(time, name, partial(dispatch))  # so that it never binds as a method
+
         with pytest.MonkeyPatch.context() as patch:
             for name, read in [
                 ("monotonic", self.monotonic),
                 ("perf_counter", self.monotonic),
                 ("time", self.time),
             ]:
-                patch.setattr(time, name, read)
-                patch.setattr(time, f"{name}_ns", lambda read=read: int(read() * 1e9))
-            patch.setattr(time, "sleep", sleep)
+                replace(name, read)
+                replace(f"{name}_ns", lambda read=read: int(read() * 1e9))
+            replace("sleep", sleep)
             patch.setattr(selectors.DefaultSelector, "select", select)
             patch.setattr(threading.Thread, "join", join)
             # Events, queues, semaphores and futures all wait on a lock that `Condition` gets here.
@@ -129,6 +137,7 @@ class IdleClock:
             try:
                 yield
             finally:
+                patch.undo()  # first, or `dispatch` would call itself
                 self._is_stopped = True
 
 

@@ -17,7 +17,7 @@ import pytest
 import uvloop
 
 from dynamo import UsageWarning
-from tests.isolation.clock import START_DATE_S
+from tests.isolation.clock import START_DATE_S, IdleClock
 from tests.isolation.guard import NotQuick
 from tests.isolation.plugin import GUARD
 
@@ -100,6 +100,12 @@ def stall():
 class TestClock:
     def test_it_begins_on_a_fixed_date(self):
         assert time.time() == pytest.approx(START_DATE_S, abs=0.1, rel=0)
+
+    def test_a_function_that_is_kept_from_an_earlier_test_reads_this_one(self):
+        with IdleClock().installed():
+            kept = time.monotonic
+        time.sleep(3600)
+        assert kept() == pytest.approx(time.monotonic(), abs=0.1)
 
     async def test_waits_take_their_time_on_it_and_none_on_the_machine(self):
         began_s = time.monotonic()

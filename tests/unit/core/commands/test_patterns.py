@@ -41,6 +41,5 @@ def test_any_bytes_are_a_pattern(pattern):
     assert matcher(b"x" + pattern)(b"y" * 64) == []
 
 
-@pytest.mark.timeout(20)
 def test_many_stars_take_no_exponential_time():
     assert not matcher(b"a*" * 400 + b"b")(b"a" * 8192)
