@@ -31,6 +31,7 @@ class Guard:
     def __init__(self, sockets: list[weakref.ref[socket.socket]]) -> None:
         self.refusals: list[NotQuick] = []
         self._sockets = sockets
+        self._own_ports: set[int] = set()
 
     def raise_refusal(self) -> None:
         """Raise the first refusal since the last call, if there was one."""
@@ -46,6 +47,7 @@ class Guard:
             {
                 "open": self._check_path,
                 "socket.__new__": lambda one, *_: self._note_socket(one),
+                "socket.bind": self._note_port,
                 **dict.fromkeys(_SENDS, self._check_destination),
                 **dict.fromkeys(_LOOKUPS, self._check_lookup),
                 **dict.fromkeys(_REVERSE_LOOKUPS, self._check_reverse_lookup),
@@ -72,13 +74,21 @@ class Guard:
         if isinstance(one, socket.socket):
             self._sockets.append(weakref.ref(one))
 
+    def _note_port(self, _: socket.socket, address: object) -> None:
+        if isinstance(address, tuple):
+            self._own_ports.add(address[1])
+
     def _check_path(self, path: object, *_: object) -> None:
         if path == "/dev/tty":
             self._refuse("open the terminal")
 
     def _check_destination(self, _: socket.socket, address: object) -> None:
-        if isinstance(address, tuple) and not _is_loopback(address[0]):
+        if not isinstance(address, tuple):
+            return
+        if not _is_loopback(address[0]):
             self._refuse(f"connect to {address[0]}")
+        if address[1] in _SERVICE_PORTS and address[1] not in self._own_ports:
+            self._refuse(f"connect to port {address[1]}, where the caller may run a server")
 
     def _check_lookup(self, host: str | bytes | None, *_: object) -> None:
         if not _is_loopback(host) and _parse_address(host) is None:
@@ -97,6 +107,9 @@ class Guard:
 
         return read
 
+
+_SERVICE_PORTS = range(1024, 18_000)
+"""These include the default ports of the store and Redis. `free_base_port` gives higher ones."""
 
 _SENDS = ("socket.connect", "socket.sendto", "socket.sendmsg")
 _LOOKUPS = ("socket.getaddrinfo", "socket.gethostbyname")

@@ -57,6 +57,7 @@ def test_that_holds_for_a_caller_who_sets_all_of_it(workers):
     ("event", "named"),
     [
         (("socket.connect", None, ("192.0.2.1", 80)), "connect to 192.0.2.1"),
+        (("socket.connect", None, ("127.0.0.1", 8098)), "connect to port 8098"),
         (("socket.sendto", None, ("2001:db8::1", 53, 0, 0)), "connect to 2001:db8::1"),
         (("socket.getaddrinfo", "db.invalid", 80, 0, 0, 0), "look up 'db.invalid'"),
         (("socket.gethostbyaddr", "192.0.2.1"), "look up '192.0.2.1'"),
