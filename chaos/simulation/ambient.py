@@ -32,7 +32,7 @@ _KEYS_OF_BUILTINS: Final = {
 }
 """By module and name, the functions that are also replaced where they were imported by name."""
 
-_SHARED_GENERATOR: Final[random.Random] = random._inst  # type: ignore[attr-defined]
+_SHARED_GENERATOR: Final[random.Random] = vars(random)["_inst"]
 
 _TEST_RUNNERS: Final = ("_pytest", "pytest", "xdist", "execnet")
 

@@ -5,8 +5,8 @@ two, so a condition does not protect against a race.
 """
 
 import re
+from calendar import monthrange
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from email.utils import mktime_tz, parsedate_tz
 from functools import lru_cache
 from typing import NamedTuple
@@ -247,9 +247,12 @@ def seconds_of(date: str | None) -> int | None:
     try:
         if (parsed := parsedate_tz(date)) is None:
             return None
-        # `mktime_tz` takes any day and hour, and `datetime` raises. Second 60 is a leap second.
-        datetime(*parsed[:5], 59 if parsed[5] == 60 else parsed[5], tzinfo=UTC)
-        return int(mktime_tz(parsed))
+        # `mktime_tz` takes any day and hour. Second 60 is a leap second.
+        year, month, day, hour, minute, second = parsed[:6]
+        is_time = 0 <= hour < 24 and 0 <= minute < 60 and 0 <= second <= 60
+        return (
+            int(mktime_tz(parsed)) if is_time and 1 <= day <= monthrange(year, month)[1] else None
+        )
     except (ValueError, OverflowError, TypeError, IndexError):
         return None
 
