@@ -196,6 +196,7 @@ class End(asyncio.Transport):
         self._reading = True
         self._pumping = False
         self._closing = False
+        self._has_sent_eof = False
         self._writing_paused = False
         self._low_bytes, self._high_bytes = DEFAULT_HIGH_BYTES // 4, DEFAULT_HIGH_BYTES
 
@@ -219,6 +220,8 @@ class End(asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not isinstance(data, (bytes, bytearray, memoryview)):
             raise TypeError(f"bytes wanted, got {type(data).__name__}")
+        if self._has_sent_eof:
+            raise RuntimeError("Cannot call write() after write_eof()")
         if data and not self._closing:
             self._out.send(bytes(data))
             if self.tap:
@@ -229,7 +232,12 @@ class End(asyncio.Transport):
         self.write(b"".join(list_of_data))
 
     def can_write_eof(self) -> bool:
-        return False
+        return True
+
+    def write_eof(self) -> None:
+        if not (self._closing or self._has_sent_eof):
+            self._has_sent_eof = True
+            self._out.send(FINISH)
 
     def close(self) -> None:
         if not self._closing:

@@ -178,6 +178,19 @@ def test_closing_delivers_first_and_ends_both_sides() -> None:
     with_pair(scenario)
 
 
+def test_a_side_that_has_sent_its_end_still_reads() -> None:
+    async def scenario(pair: Pair) -> None:
+        client = await pair.dial()
+        await asyncio.sleep(SETTLE_S)
+        server = pair.served[0]
+        server.eof_received = lambda: server.transport.write(b"answer") or True
+        client.transport.write_eof()
+        await asyncio.sleep(SETTLE_S)
+        assert (client.data, client.told, server.told) == (b"answer", ["made"], ["made"])
+
+    with_pair(scenario)
+
+
 def test_aborting_resets_the_other_side() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
