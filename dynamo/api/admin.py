@@ -94,11 +94,17 @@ class Admin:
 
         While it is not, clients should prefer other nodes, and a rolling restart must wait.
         """
-        if self._node.is_withdrawn or not self._node.serving:
-            return "the node is starting or stopping"
+        return self.why_not_serving() or self._handicap()
+
+    def why_not_serving(self) -> str:
+        """Why the node takes no clients at all, or "" if it does."""
+        is_serving = self._node.serving and not self._node.is_withdrawn
+        return "" if is_serving else "the node is starting or stopping"
+
+    def _handicap(self) -> str:
         if self._node.stores.refill.nodes_left:
             return "the node lost its disk, and is still being refilled from the other replicas"
-        if self._node.view.me in self._node.view.lagging:
+        if self._view.me in self._view.avoided():
             return "the node lags: its disk or network is far slower than those of the others"
         return self._certificates.why_invalid() if self._certificates else ""
 

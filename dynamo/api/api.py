@@ -121,7 +121,7 @@ class Api:
         self.pops = Pops(node, self.databases)
         self.scripts = Scripts(node, self.databases)
         self.pubsub = PubSub(node, self.logins)
-        self.readiness = Readiness(node, self.databases, self.admin.why_not_ready)
+        self.readiness = Readiness(node, self.databases, self.admin)
         self._tick_timer: asyncio.TimerHandle | None = None
 
     @property

@@ -1,27 +1,31 @@
 """The readiness check: whether load balancers and Sentinels should send clients to this node.
 
-A node that is cut off from its peers is healthy, and fails every request. It knows that from its
-heartbeats, so the answer costs no message.
+Two things count: what a node reaches, and how it compares with its peers.
 
-A node passes while it can meet the default quorums for most keys. Asking for all keys would fail
-every node once two of five are down, and could not tell the larger side of a split from the other.
+*Quorums.* A node that is cut off from its peers is healthy, and fails every request. It knows that
+from its heartbeats, so the answer costs no message. A node passes while it can meet the default
+quorums for most keys. Asking for all keys would fail every node once two of five are down, and
+could not tell the larger side of a split from the other. A node that reaches most storing nodes
+passes if it can serve any key, since no other side can do better. A disconnected Redis client may
+find no other node, so it is sent away only by a node that reaches fewer than half of them.
 
-A load balancer can fall back to nodes that fail the check, but a disconnected Redis client may find
-no other node. So a node disconnects Redis clients only if it also reaches fewer than half of the
-members.
+*Handicaps.* A node that lags, is being refilled or has an expired certificate still serves. It
+sends clients away only while a storing peer in reach has none, because all nodes can have one.
 """
 
 import enum
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final
 
+from dynamo.api.admin import Admin
 from dynamo.api.databases import DATABASES, Databases
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Address, Bucket, NodeId, encode_bucket, type_prefix
 from dynamo.core.reports.quorum_rules import partitions_served
 from dynamo.core.reports.vitals import Quorums
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, NotReady
 from dynamo.node.node import Node
+from dynamo.node.reports.shared import SingleFlight
 
 
 class FrontEnd(enum.StrEnum):
@@ -34,6 +38,9 @@ class FrontEnd(enum.StrEnum):
 _BUCKET_TYPES: Final = {FrontEnd.HTTP: DEFAULT_BUCKET_TYPE, FrontEnd.REDIS: REDIS_TYPE}
 """For each front end, the bucket type whose properties give its default quorums."""
 
+PEERS_S_MAX: Final = 0.5
+"""How long a node with a handicap waits for the verdicts of its peers, and then relies on them."""
+
 
 class Readiness:
     """Decides whether this node's HTTP or Redis port should get clients now, and if not, why.
@@ -43,28 +50,64 @@ class Readiness:
             about to stop.
     """
 
-    def __init__(self, node: Node, databases: Databases, unready: Callable[[], str]) -> None:
-        """`unready` returns why the node itself is not ready, regardless of its peers, or ""."""
+    def __init__(self, node: Node, databases: Databases, admin: Admin) -> None:
         self._view = node.view
         self.on_withdrawal = node.redis_addresses.on_withdrawal
         self._has_redis_port = bool(node.config.redis_port)
         self._redis_addresses = node.redis_addresses
-        self._redis_addresses.is_ready = self._takes_redis_clients
+        self._redis_addresses.is_ready = lambda: not admin.why_not_ready() and self._serves_redis()
         self._databases = databases
-        self._why_node_not_ready = unready
+        self._admin = admin
+        self._reports = node.reports.report_requests
+        self._reports.offers["readiness"] = lambda _: [
+            front_end for front_end in FrontEnd if not self.why_not_ready(front_end)
+        ]
+        self._served_by_peers = SingleFlight(self._ask_peers, PEERS_S_MAX, node.reports.stamp)
+
+    async def require_ready(self, front_end: FrontEnd | None) -> None:
+        """Raise `NotReady` if clients should use other nodes.
+
+        Without a `front_end`, quorums do not count and every handicap does: a rolling restart must
+        wait for a refill, whatever the other nodes have.
+        """
+        if not (reason := self.why_not_ready(front_end)):
+            return
+        if (
+            front_end is None
+            or self._why_not_served(front_end)
+            or front_end in await self._served_by_peers.get()
+        ):
+            raise NotReady(reason)
 
     def why_not_ready(self, front_end: FrontEnd | None = None) -> str:
-        """Why clients should use other nodes, or "". Quorums count only with a `front_end`."""
-        return self._front_end_obstacle(front_end, with_quorums=True)
+        """Why this node is a poor choice, or "". Quorums count only with a `front_end`."""
+        return self._admin.why_not_ready() or (self._why_not_served(front_end) if front_end else "")
 
-    def _takes_redis_clients(self) -> bool:
-        return not self._front_end_obstacle(FrontEnd.REDIS, with_quorums=self._is_in_minority())
+    async def _ask_peers(self) -> set[str]:
+        """The front ends for which a peer is ready. One that does not say is taken to be ready."""
+        verdicts = await self._reports.ask("readiness", list[str], timeout_s=PEERS_S_MAX)
+        peers = self._view.storing_in_reach() - {self._view.me}
+        return {
+            front_end
+            for node, ready_for in verdicts.items()
+            if node in peers
+            for front_end in (FrontEnd if ready_for is None else ready_for)
+        }
+
+    def _serves_redis(self) -> bool:
+        return not self._why_not_served(FrontEnd.REDIS, with_quorums=self._is_in_minority())
 
     def _is_in_minority(self) -> bool:
-        return 2 * len(self._view.reachable) < len(self._view.peers()) + 1
+        return self._share_in_reach() < 1 / 2
 
-    def _front_end_obstacle(self, front_end: FrontEnd | None, *, with_quorums: bool) -> str:
-        if (reason := self._why_node_not_ready()) or front_end is None:
+    def _share_in_reach(self) -> float:
+        """The fraction of the storing nodes that this node reaches."""
+        view = self._view
+        storing = {view.me, *view.peers()}.intersection(view.ring.nodes)
+        return len(storing & view.reachable) / max(len(storing), 1)
+
+    def _why_not_served(self, front_end: FrontEnd, *, with_quorums: bool = True) -> str:
+        if reason := self._admin.why_not_serving():
             return reason
         try:
             if front_end is FrontEnd.REDIS:
@@ -78,13 +121,20 @@ class Readiness:
             return str(error)
 
     def redis_nodes(self) -> dict[NodeId, Address]:
-        """The nodes that should get Redis clients, and where clients reach them."""
-        ready = self._redis_addresses.ready()
-        return {node: at for node, at in ready.items() if node not in self._view.lagging}
+        """The nodes that should get Redis clients, and where clients reach them.
+
+        If all have a handicap, each names itself.
+        """
+        addresses, avoided = self._redis_addresses, self._view.avoided()
+        ready = {node: at for node, at in addresses.ready().items() if node not in avoided}
+        if not ready and addresses.own and self._serves_redis():
+            return {self._view.me: addresses.own}
+        return ready
 
     def databases_to_leave(self) -> set[Bucket]:
         """The Redis databases whose clients should switch nodes: this one lags or has no quorum."""
-        if self._view.me in self._view.lagging and self.redis_nodes():
+        me = self._view.me
+        if me in self._view.avoided() and self.redis_nodes().keys() - {me}:
             return set(DATABASES)
         return self.databases_without_quorum()
 
@@ -110,7 +160,7 @@ class Readiness:
             Quorums(properties.read_quorum(), properties.write_quorum()),
             frozenset(view.reachable),
         )
-        if 2 * served > view.ring.partitions:
+        if 2 * served > view.ring.partitions or (served and self._share_in_reach() > 1 / 2):
             return ""
         return (
             f"the node reaches {len(view.reachable) - 1} of its {len(view.peers())} peers, which"

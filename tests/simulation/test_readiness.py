@@ -1,14 +1,17 @@
 """Which nodes pass the check of load balancers while nodes are down or the network is split."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import product
 
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options
+from chaos.simulation.world import Options, until
 from dynamo.api.readiness import FrontEnd
+from dynamo.errors import NotReady
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -19,22 +22,25 @@ SETTINGS = replace(Options().settings, redis_port=6379)
 async def passing(world, names):
     """The digits of the nodes that pass for HTTP, and of those that pass for Redis."""
 
-    async def obstacles(api):
-        return [
-            api.readiness.why_not_ready(front_end) for front_end in (FrontEnd.HTTP, FrontEnd.REDIS)
-        ]
+    async def passes(front_end, api):
+        with suppress(NotReady):
+            await api.readiness.require_ready(front_end)
+            return True
 
-    found = {name: await world.ask(name, obstacles) for name in names}
-    return tuple("".join(name[1] for name in names if not found[name][i]) for i in (0, 1))
+    async def digits(front_end):
+        passed = [name for name in names if await world.ask(name, partial(passes, front_end))]
+        return "".join(name[1] for name in passed)
+
+    return await digits(FrontEnd.HTTP), await digits(FrontEnd.REDIS)
 
 
-async def named(world):
+async def named(world, names=()):
     """For each node, the digits of those to which it sends Redis clients."""
 
     async def digits(api):
         return "".join(sorted(name[1] for name in api.readiness.redis_nodes()))
 
-    return [await world.ask(name, digits) for name in world.names]
+    return [await world.ask(name, digits) for name in names or world.names]
 
 
 @pytest.mark.parametrize(
@@ -60,6 +66,38 @@ def test_the_side_of_a_split_that_lacks_a_quorum_fails_until_it_heals(nodes, apa
         assert await named(world) == ["12345"[:nodes]] * nodes
 
     in_world(1, Options(nodes=nodes, settings=SETTINGS), scenario)
+
+
+def test_a_node_that_is_being_refilled_sends_clients_away_only_while_another_has_its_data():
+    async def scenario(world):
+        await world.start_all()
+        world.crash("n1")  # so no refill can end
+        for name, expected, sentinels in ("n2", "3", ["3", "3"]), ("n3", "23", ["2", "3"]):
+            world.crash(name)
+            world.wipe(name)
+            await world.start(name)
+            await until(lambda name=name: world.machines[name].serving, within_s=20)
+            await asyncio.sleep(3)
+            assert await passing(world, ["n2", "n3"]) == (expected, expected)
+            assert await named(world, ["n2", "n3"]) == sentinels
+            assert "refilled" in world.machines[name].api.readiness.why_not_ready()
+
+    in_world(1, Options(seeds=3, partitions=8, settings=SETTINGS), scenario)
+
+
+def test_gateways_do_not_make_the_side_of_a_split_the_larger_one():
+    async def scenario(world):
+        await world.start_all()
+        for _ in range(2):
+            await world.start(world.add_machine(weight=0))
+        await world.all_well()
+        for one, other in product(["n1", "n4", "n5"], ["n2", "n3"]):
+            world.network.cut(one, other, Cut.REFUSE)
+            world.network.cut(other, one, Cut.REFUSE)
+        await asyncio.sleep(4)
+        assert await named(world) == ["", "23", "23", "", ""]
+
+    in_world(1, Options(partitions=8, settings=SETTINGS), scenario)
 
 
 def test_below_level_3_a_node_sends_redis_clients_only_to_itself():

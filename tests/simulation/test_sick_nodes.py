@@ -11,7 +11,7 @@ from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.dumps.contents import PageGiven
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.quorum import WriteQuorum
+from dynamo.core.quorum import Conflicts, WriteQuorum
 from tests.simulation.support.asking import put
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.support.restoring import dumped
@@ -137,6 +137,49 @@ def test_if_all_are_slow_none_lags(sickness):
         await write
 
     in_world(1, OPTIONS, scenario)
+
+
+def test_gateways_do_not_make_slow_disks_lag():
+    async def scenario(world):
+        await world.start_all()
+        storing = world.names
+        for _ in storing:
+            await world.start(world.add_machine(weight=0))
+        await world.all_well()
+        for name in storing:
+            slow_disk(world, name, 0.6)
+        for _ in range(5):
+            await put(world, "n4", Key(b"default", b"b", b"k"), "x", WriteQuorum(n=3, w=3))
+            assert not any(lagging(world))
+
+    in_world(1, OPTIONS, scenario)
+
+
+@pytest.mark.parametrize(("lag", "avoided"), [("1", "1"), ("12", ""), ("123", "")])
+def test_lag_sends_clients_away_only_while_half_of_the_nodes_keep_up(lag, avoided):
+    async def scenario(world):
+        await world.start_all()
+        view = world.node("n1").view
+        view.lagging |= {f"n{digit}" for digit in lag}
+        assert view.avoided() == {f"n{digit}" for digit in avoided}
+        assert bool(world.machines["n1"].api.readiness.why_not_ready()) == bool(avoided)
+
+    in_world(1, OPTIONS, scenario)
+
+
+@pytest.mark.parametrize("is_queue_full", [False, True])
+def test_a_sloppy_write_succeeds_although_the_disks_of_all_its_primaries_hang(is_queue_full):
+    async def scenario(world):
+        await world.start_all()
+        key, quorum = Key(b"default", b"b", b"k"), WriteQuorum(n=3, w=3)
+        hung = world.node("n1").view.primaries(encode_key(key))
+        for name in hung:
+            hung_disk(world, name)
+        for _ in range(4 if is_queue_full else 1):
+            await put(world, hung[0], key, "x", quorum, conflicts=Conflicts.LATEST, bytes_min=9000)
+
+    settings = replace(OPTIONS.settings, queued_bytes_max=24_000, object_bytes_max=24_000)
+    in_world(1, replace(OPTIONS, nodes=6, settings=settings), scenario)
 
 
 @pytest.mark.slow

@@ -1,9 +1,9 @@
 """Decides whether a node lags: it answers heartbeats, but its disk or network does not keep up.
 
 A node's *delay* is its round-trip time to a majority plus the duration of its commits. The node
-lags if its delay is long, and also several times the median delay of the nodes that it reaches,
-itself included. So if all nodes are slow, none lags. The lower median is used, because a node on a
-bad network may reach only one of its two peers.
+lags if its delay is long, and also several times the median delay of the storing nodes that it
+reaches, itself included. So if all nodes are slow, none lags. The lower median is used, because a
+node on a bad network may reach only one of its two peers.
 """
 
 import math
@@ -31,7 +31,8 @@ PROBATION_S_MIN: Final = 5.0
 PROBATION_S_MAX: Final = 160.0
 """The bounds of the probation: the time for which a lagging node must keep up to recover.
 
-Each relapse doubles the probation, so that the node's state does not flap.
+Each relapse doubles the probation, so that the node's state does not flap. The shortest one applies
+while most nodes lag: nodes that stall in turn would otherwise all be on probation together.
 """
 
 RELAPSE_S_MAX: Final = 600.0
@@ -47,25 +48,20 @@ class LagDetector:
         self._last_slow_at_s = -math.inf
         self._probation_s = PROBATION_S_MIN
 
-    def check(self, delay_s: float, peers_s: Sequence[float | None], now_s: float) -> None:
+    def check(
+        self, delay_s: float, peers_s: Sequence[float | None], now_s: float, *, is_needed: bool
+    ) -> None:
         """Update `is_lagging` by comparing this node's delay with the delays of its peers.
 
-        A peer's unknown delay (None) counts in favour of the current verdict.
+        A peer's unknown delay (None) counts as a long one. `is_needed` says that most nodes lag.
         """
         self._slow_checks = self._slow_checks + 1 if delay_s > DELAY_S_MAX else 0
-        unknown_s = 0.0 if self.is_lagging else math.inf
-        usual_s = median_low([delay_s, *(unknown_s if one is None else one for one in peers_s)])
-        limit_s, kept_up_s = (
-            max(DELAY_S_MAX, DELAY_RATIO_MAX * usual_s),
-            now_s - self._last_slow_at_s,
-        )
-        if self.is_lagging:
-            # Recovery needs half the limit, so that a delay near the limit does not flap.
-            if delay_s > limit_s / 2:
-                self._last_slow_at_s = now_s
-            elif kept_up_s >= self._probation_s:
-                self.is_lagging = False
-        elif delay_s > limit_s and self._slow_checks >= SLOW_CHECKS_MIN:
-            doubled_s = min(2 * self._probation_s, PROBATION_S_MAX)
-            self._probation_s = doubled_s if kept_up_s < RELAPSE_S_MAX else PROBATION_S_MIN
+        usual_s = median_low([delay_s, *(math.inf if one is None else one for one in peers_s)])
+        kept_up_s = now_s - self._last_slow_at_s
+        if self._slow_checks >= SLOW_CHECKS_MIN and delay_s > DELAY_RATIO_MAX * usual_s:
+            if not self.is_lagging:
+                doubled_s = min(2 * self._probation_s, PROBATION_S_MAX)
+                self._probation_s = doubled_s if kept_up_s < RELAPSE_S_MAX else PROBATION_S_MIN
             self.is_lagging, self._last_slow_at_s = True, now_s
+        elif kept_up_s >= (PROBATION_S_MIN if is_needed else self._probation_s):
+            self.is_lagging = False

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from dynamo.api.admin import Admin
 from dynamo.api.readiness import FrontEnd, Readiness
-from dynamo.errors import BadRequest, NotReady
+from dynamo.errors import BadRequest
 from dynamo.http.negotiation import form_for
 from dynamo.http.parameters import parse_query
 from dynamo.http.paths import PathNames
@@ -87,8 +87,7 @@ class ServerInfo:
         front_end = parse_query(query).get("quorum")
         if front_end not in (None, *FrontEnd):
             raise BadRequest(f"quorum is {front_end!r:.80}, but must be {' or '.join(FrontEnd)}")
-        if reason := self._readiness.why_not_ready(FrontEnd(front_end) if front_end else None):
-            raise NotReady(reason)
+        await self._readiness.require_ready(FrontEnd(front_end) if front_end else None)
         return _OK
 
     async def stats(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:

@@ -10,6 +10,7 @@ from functools import partial
 
 from dynamo.core.backups import Backup, window_s
 from dynamo.core.reports.holdings import Hints
+from dynamo.core.reports.wording import list_nodes
 from dynamo.node.assembly.foundation import Foundation
 from dynamo.node.assembly.maintenance import Maintenance
 from dynamo.node.context import NodeContext
@@ -256,9 +257,13 @@ class Assembly(Foundation, ABC):
 
     def _build_regions(self, wire: RegionWire) -> None:
         def unfit() -> str:
+            if not self.serving:
+                return f"{ctx.me} is starting or stopping"
             # Without witnesses, this node's disk may have been rolled back.
-            is_fit = self.serving and self.witnesses.are_enough
-            return "" if is_fit else f"{ctx.me} is starting or stopping"
+            if self.witnesses.are_enough:
+                return ""
+            awaited = list_nodes(self.witnesses.awaited or ["its cluster"])
+            return f"{ctx.me} has not reached {awaited} since its start: start or remove those"
 
         ctx, view, stores, send = self.ctx, self.view, self.stores, self._senders.send
         link = RegionLink(ctx, view, wire, self.upgrade.program, unfit)

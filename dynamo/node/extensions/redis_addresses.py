@@ -40,6 +40,7 @@ class RedisAddresses(Part):
     """The nodes that accept Redis clients, as far as this node knows.
 
     Attributes:
+        own: this node's address; None if it has no Redis port.
         is_ready: whether this node accepts Redis clients; `api/readiness.py` sets it.
         on_withdrawal: called when this node or a peer is about to stop.
     """
@@ -49,7 +50,7 @@ class RedisAddresses(Part):
         self.on_withdrawal: list[Callable[[], None]] = []
         self._view = view
         self._send = send
-        self._own = ctx.config.advertised_redis
+        self.own = ctx.config.advertised_redis
         self._peer_addresses: dict[NodeId, Address] = {}
         self._last_asked_round: dict[NodeId, int] = {}
         self._rounds = 0
@@ -61,19 +62,19 @@ class RedisAddresses(Part):
         }
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"Redis addresses": self._step} if self._own else {}
+        return {"Redis addresses": self._step} if self.own else {}
 
     def ready(self) -> dict[NodeId, Address]:
         """This node and the peers that it reaches, if they take Redis clients."""
         view = self._view
         found = {node: at for node, at in self._peer_addresses.items() if node in view.reachable}
-        if self._own and self.is_ready():
-            found[view.me] = self._own
+        if self.own and self.is_ready():
+            found[view.me] = self.own
         return found
 
     async def withdraw(self) -> None:
         """Tell the reachable nodes that this node accepts no more clients; await their replies."""
-        if self._own and self._view.level >= WithdrawRedisAddress.level:
+        if self.own and self._view.level >= WithdrawRedisAddress.level:
             requests = dict.fromkeys(sorted(self._view.reachable), WithdrawRedisAddress())
             await call_all(self._send, requests, INTERVAL_S)
 
@@ -85,7 +86,7 @@ class RedisAddresses(Part):
         asked.respond(DONE)
 
     def _answer(self, _: AskRedisAddress) -> RedisAddress:
-        return RedisAddress(*self._own) if self._own and self.is_ready() else RedisAddress("", 0)
+        return RedisAddress(*self.own) if self.own and self.is_ready() else RedisAddress("", 0)
 
     async def _step(self) -> None:
         if self._view.level >= Feature.SENTINEL.level:

@@ -348,6 +348,17 @@ class ClusterView:
             return ()
         return self.preference_list(key, properties.n_val).primaries
 
+    def storing_in_reach(self) -> set[NodeId]:
+        """The reachable nodes that hold partitions, as gateways do not."""
+        return self.reachable.intersection(self.ring.nodes)
+
+    def avoided(self) -> set[NodeId]:
+        """The nodes that lag, unless most storing nodes in reach do. Clients should use others."""
+        if not self.lagging:
+            return set()
+        storing = self.storing_in_reach()
+        return self.lagging if 2 * len(storing - self.lagging) >= len(storing) else set()
+
     def ranked(self, nodes: Iterable[NodeId]) -> list[NodeId]:
         """The nodes in the given order, except that lagging nodes come last."""
         return sorted(nodes, key=self.lagging.__contains__)

@@ -31,7 +31,7 @@ LEASE_S: Final = 4.0
 """How long a peer counts as lagging after it has said so; also the timeout of `CompareDelay`."""
 
 BUSY_S: Final = 0.1
-"""If a check runs this late, it marks no node as lagging: a busy event loop inflates all delays."""
+"""If a check runs this late, it counts as a quick one: a busy event loop inflates all delays."""
 
 _DISK_PROBE_BATCH: Final = (DeleteRow(Table.META, b"probe"),)
 """A write that changes nothing, committed only to measure the disk's flush latency."""
@@ -73,14 +73,17 @@ class LagMonitor(Part):
         now_s, was_lagging = self._clock_s(), detector.is_lagging
         for node in sorted(view.lagging - {view.me}):
             self._note(node, is_lagging=now_s - self._peer_reported_at_s[node] < LEASE_S)
-        delay_s = self._delay_s() if was_lagging or now_s - due_s < BUSY_S else 0.0
+        delay_s = self._delay_s() if now_s - due_s < BUSY_S else 0.0
         if view.level < CompareDelay.level or not (was_lagging or delay_s > DELAY_S_MAX):
-            detector.check(delay_s, (), now_s)
+            detector.check(delay_s, (), now_s, is_needed=False)
             self._delays_s.clear()
             return
         peers = sorted(view.reachable - {view.me})
-        sample = peers[:: self._heartbeats.turn_intervals]
-        detector.check(delay_s, [*map(self._delays_s.get, sample)], now_s)
+        # A gateway flushes no data, so its delay says nothing about the usual one.
+        storing = sorted(view.storing_in_reach() - {view.me})
+        sample = storing[:: self._heartbeats.turn_intervals]
+        delays_s = [*map(self._delays_s.get, sample)]
+        detector.check(delay_s, delays_s, now_s, is_needed=view.me not in view.avoided())
         self._note(view.me, is_lagging=detector.is_lagging)
         # This is sent before any write that this node forwards, so the peer already knows that this
         # node lags, and does not forward the write back.

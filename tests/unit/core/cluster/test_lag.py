@@ -7,10 +7,10 @@ from dynamo.core.cluster.lag import CHECK_INTERVAL_S, LagDetector
 QUICK = [0.01, 0.01]
 
 
-def verdicts(checks):
+def verdicts(checks, *, is_needed=False):
     detector = LagDetector()
     for at, (delay_s, peers_s) in enumerate(checks):
-        detector.check(delay_s, peers_s, at * CHECK_INTERVAL_S)
+        detector.check(delay_s, peers_s, at * CHECK_INTERVAL_S, is_needed=is_needed)
         yield detector.is_lagging
 
 
@@ -39,16 +39,27 @@ def test_short_delays_do_not_add_up():
 
 
 @pytest.mark.parametrize(
-    ("then", "lags"),
-    [((0.1, QUICK), False), ((1, [1, 1]), False), ((0.4, QUICK), True), ((1, [None] * 2), True)],
+    "then",
+    [
+        [(0.1, QUICK)],
+        [(0.4, QUICK)],
+        [(0.6, QUICK)],
+        [(1, [1, 1])],
+        [(3, [1, 1])],
+        [(5, [1, 1])],
+        [(1, [None] * 2)],
+        [(9, QUICK), (9, QUICK), (0, QUICK)],
+    ],
 )
-def test_a_node_recovers_only_if_it_clearly_keeps_up(then, lags):
-    assert [*verdicts([(1, QUICK)] * 3 + [then] * 20)][-1] is lags
+def test_a_node_goes_on_lagging_only_at_delays_at_which_it_would_begin_to(then):
+    assert [*verdicts([(1, QUICK)] * 3 + then * 20)][-1] is [*verdicts(then * 20)][-1]
 
 
-def test_each_relapse_doubles_the_probation_until_the_node_has_long_been_well():
+@pytest.mark.parametrize(
+    ("is_needed", "probations_s"), [(False, [5, 10, 20, 40, 80, 160, 160, 5]), (True, [5] * 8)]
+)
+def test_each_relapse_doubles_the_probation_unless_most_nodes_lag(is_needed, probations_s):
     well = [(0, QUICK)] * 400
     bout = [(1, QUICK)] * 3 + well
-    runs = groupby(verdicts(bout * 7 + well * 3 + bout))
-    lagged_s = [len([*run]) * CHECK_INTERVAL_S for lags, run in runs if lags]
-    assert lagged_s == [5, 10, 20, 40, 80, 160, 160, 5]
+    runs = groupby(verdicts(bout * 7 + well * 3 + bout, is_needed=is_needed))
+    assert [len([*run]) * CHECK_INTERVAL_S for lags, run in runs if lags] == probations_s
