@@ -79,13 +79,13 @@ class SmallDisks(Experiment):
     id = "E43"
     name = "small-disks"
     hypothesis = (
-        "Freeing space needs neither space nor an absent node. Only the tombstones of expired and"
-        " evicted keys wait for the end of an outage."
+        "Freeing space needs no space, and can spare a node; with eviction also a region. Only the"
+        " tombstones of expired and evicted keys wait for the end of an outage."
     )
     faults = (
         f"Stores have {DISK_BYTES // 2**20} MiB. While a node is down or a link is cut, ten times"
-        " that is written with a short TTL, and then small keys until a write is refused. In the"
-        " last trial the TTL is long, and the database evicts."
+        " that is written with a short TTL, and then small keys until a write is refused. A"
+        " shared database evicts. In the last trial the TTL is long, and the database evicts too."
     )
     must_hold = (
         "None of the large writes is refused for space, and other buckets lose nothing. After the"
@@ -121,7 +121,7 @@ class SmallDisks(Experiment):
         evicts = stage.plan.name == "eviction"
         stage.expected_errors.add("no room on the disk")
         writers = [_Writer(stage, side[:2]) for side in stage.plan.sides.values() or [NODES]]
-        if evicts:
+        if evicts or stage.plan.sides:
             await stage.set_database(str(DATABASE), {"eviction": "volatile-ttl"})
         async with stage.load(*traffics_of(stage.plan)):
             await stage.last(stage.plan.calm_s, "all is well")

@@ -23,7 +23,7 @@ from chaos.access.observer import Place
 from chaos.errors import ClusterError
 from chaos.host.waiting import until
 from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import LATE, Copies, Operation, Placement, ReplicaState
+from chaos.model.recording import LATE, Copies, Operation, Placement, ReplicaState, StoreKind
 from chaos.trial.breaking import Breaker
 from chaos.trial.cluster import Lab
 from chaos.trial.load import Load, Stream
@@ -124,11 +124,14 @@ class Stage(Breaker):
         async def are_known(bucket: BucketClient) -> bool:
             return (await bucket.properties()).items() >= properties.items()
 
+        # Each region has properties of its own.
+        clusters = self.plan.sides.values() if self.plan.store is StoreKind.REGIONS else ()
+        setters = {nodes[0] for nodes in clusters or [self.plan.nodes]}
         for node in self.plan.nodes[: len(self.plan.nodes) - self.plan.newcomers]:
             try:
                 async with Client([self.lab.nodes[node].url], **self.lab.login) as client:
                     bucket = client.bucket(database, bucket_type=Conflicts.REDIS.value)
-                    if node == self.plan.nodes[0]:
+                    if node in setters:
                         await bucket.set_properties(dict(properties))
                     if not await until(partial(are_known, bucket), within_s=NOTICED_S_MAX):
                         raise ClusterError(f"{node} lacks the properties of database {database}")

@@ -2,11 +2,12 @@
 
 import asyncio
 from dataclasses import replace
+from itertools import product
 
 import pytest
 
 from chaos.model.values import incompressible
-from chaos.simulation.links import Weather
+from chaos.simulation.links import Cut, Weather
 from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
@@ -27,7 +28,9 @@ TYPES = {
     "carts": {},
     "nearest": {"eviction": "volatile-ttl"},
     "drawn": {"eviction": "allkeys-random", "allow_mult": False},
-    "pairs": {"n_val": 2, "w": 1, "dw": 1},
+    "pairs": {"n_val": 2, "w": 1, "dw": 1, "eviction": "volatile-ttl"},
+    "single": {"allow_mult": False, "r": 1, "w": 1, "dw": 1},
+    "strict": {"allow_mult": False, "sloppy_quorum": False},
 }
 THREE = Options(
     partitions=8,
@@ -106,6 +109,12 @@ def fill(world, *names):
     """Another program takes the rest of these disks."""
     for name in names:
         world.machines[name].disk.bytes_max = world.machines[name].disk.held_bytes
+
+
+def split(world, side, other_side):
+    for one, other in product(side, other_side):
+        world.network.cut(one, other, Cut.REFUSE)
+        world.network.cut(other, one, Cut.REFUSE)
 
 
 async def replaced(world, count=1):
@@ -258,7 +267,51 @@ def test_a_replica_that_has_lost_an_extension_is_no_part_of_a_majority(short):
         assert await shown(world, "n3", key("plain")) == [BODY]
 
 
-def test_an_extension_that_only_an_absent_node_has_is_lost_whole():
+@pytest.mark.parametrize(
+    ("bucket_type", "short"),
+    [("strict", ["n1"]), ("plain", ["n1"]), ("single", ["n1", "n2"])],
+    ids=["by a strict majority", "by a sloppy majority", "by one node where W=1"],
+)
+def test_an_extension_that_was_acknowledged_out_of_reach_keeps_the_key(bucket_type, short):
+    @story(NO_REPAIR)
+    async def _(world):
+        others = [name for name in world.names if name not in short]
+        await put(world, "n1", key(bucket_type), ttl_s=8, w=3)
+        split(world, short, others)
+        assert await touch(world, "n3", key(bucket_type), ttl_s=1000)
+        fill(world, *short)
+        await asyncio.sleep(15)
+        await world.calm()
+        assert await shown(world, "n3", key(bucket_type), r=3) == [BODY]
+
+
+@pytest.mark.parametrize("is_stand_in_absent", [True, False])
+def test_an_extension_at_one_primary_and_a_stand_in_keeps_the_key(is_stand_in_absent):
+    @story(replace(NO_REPAIR, nodes=4))
+    async def _(world):
+        absent, *short = primaries(world.node("n1"), key("plain"))
+        [stand_in] = {*world.names} - {absent, *short}
+        await put(world, absent, key("plain"), ttl_s=8, w=3)
+        split(world, short, [absent, stand_in] if is_stand_in_absent else [absent])
+        await asyncio.sleep(1)
+        assert await touch(world, absent, key("plain"), ttl_s=1000)
+        fill(world, *short)
+        await asyncio.sleep(15)
+        await world.calm()
+        assert await shown(world, absent, key("plain"), r=3) == [BODY]
+
+
+def test_expired_keys_of_a_sloppy_bucket_make_way_while_one_node_of_five_is_down():
+    @story(replace(NO_REPAIR, nodes=5))
+    async def _(world):
+        dead, short, _ = primaries(world.node("n1"), key("plain"))
+        await put(world, short, key("plain"), ttl_s=2, w=3)
+        world.crash(dead)
+        fill(world, short)
+        await replaced(world)
+
+
+def test_an_extension_below_the_quorums_of_its_bucket_is_lost_whole_with_its_node():
     @story(NO_REPAIR)
     async def _(world):
         await put(world, "n1", key("plain"), ttl_s=15, w=3)
@@ -463,7 +516,7 @@ def test_an_expired_key_stays_while_a_majority_in_reach_does_not_answer(monkeypa
     async def _(world):
         await put(world, "n1", key("plain"), ttl_s=1, w=3)
         with monkeypatch.context() as patch:
-            patch.setattr("dynamo.node.extensions.space.evictor.call_all", ask_in_vain)
+            patch.setattr("dynamo.node.extensions.space.replica_survey.call_all", ask_in_vain)
             world.machines["n1"].disk.full = True
             await until(lambda: len(unanswered) >= 2, within_s=20)
             assert not world.counted()["expired_keys_replaced"]

@@ -124,7 +124,6 @@ class RegionFacts:
         received_ms: per region, the time before which all its acknowledged writes have arrived
             here.
         levels: per region, its feature level when it last answered this process.
-        clock_ahead_ms: per region, a lower bound on how far its clock is ahead; negative if behind.
         fenced: the key prefixes for which clients are refused, with the reasons (`fences.py`).
     """
 
@@ -133,7 +132,6 @@ class RegionFacts:
         self.rollback_counters = RollbackCounters()
         self.received_ms: dict[RegionId, int] = {}
         self.levels: dict[RegionId, int] = {}
-        self.clock_ahead_ms: dict[RegionId, int] = {}
         self.channels = SharedChannels()
         self.fences = Fences()
         self.fenced: Mapping[bytes, str] = {}
@@ -218,12 +216,6 @@ class RegionFacts:
             self.received_ms.get(region, 0) - SETTLED_MS for region in region_config.others(share)
         )
         return max(min([at_ms, *received]), 0)
-
-    def behind_ms(self, key: bytes) -> int:
-        """How much later than here a key expires in the sharing region with the slowest clock."""
-        share = self.region_config.share_of(key)
-        others = self.region_config.others(share) if share else ()
-        return max([0, *(-self.clock_ahead_ms.get(region, 0) for region in others)])
 
     def sealed_by(self, seal: bytes) -> list[bytes]:
         """The actors that this region's nodes drew during the pause that `seal` identifies."""

@@ -4,6 +4,7 @@ Its keys expire within seconds, unless the database has an eviction policy. `Ser
 writes are accepted: with eviction always, and otherwise whenever what was written lately fits.
 
 evicted     a key is missing only if its database evicts, and space has been short
+recovers    after the outages, space is freed without an operator
 uncovered   a read never shows an older value than the last that was acknowledged
 """
 
@@ -22,6 +23,8 @@ BURST = 1.5
 FREED_S = 5.0
 """How long an expired key may keep its space on a node that is short of it."""
 
+RECOVERED_S_MAX = 60.0
+
 FITS = 1 / 4
 """The share of a disk that surely fits, with a hint for each write and what the others store."""
 
@@ -32,7 +35,7 @@ class Cache(Application):
     async def run(self):
         self._writes, self._stored = {}, []
         self._evicts = self._plan.eviction != "noeviction"
-        self._ttl_s = 600.0 if self._evicts else TTL_S
+        self._ttl_s = self._plan.cache_ttl_s or (600.0 if self._evicts else TTL_S)
         now_s, burst_s = self._history.now_s, self._history.now_s() + self._rng.uniform(2, 8)
         while not self._is_over():
             if now_s() > burst_s:
@@ -44,6 +47,19 @@ class Cache(Application):
             await self._write(f"k{self._rng.randrange(len(self._writes) + 1)}")
             await self._read(self._rng.choice([*self._writes]))
             await self._pause(1.0)
+
+    async def judge(self):
+        history = self._history
+        until_s, words = (
+            history.now_s() + RECOVERED_S_MAX,
+            ("SET", "last", incompressible(VALUE_BYTES)),
+        )
+        for site in history.sites:
+            while not (write := await history.ask("", site, "SELECT 1", words)).is_acknowledged:
+                if history.now_s() > until_s:
+                    history.broken("recovers", str(write))
+                    return
+                await asyncio.sleep(2)
 
     async def _write(self, key):
         history, text = self._history, f"v{len(self._stored)}"

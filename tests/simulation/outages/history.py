@@ -91,7 +91,8 @@ class History:
         began_s = self.now_s()
         *_, reply = await send(world, node, *commands)
         failure = isinstance(reply, Error) and reply
-        if began_s > self.short_until_s or not needs_space:
+        is_short = began_s <= self.short_until_s or (self.plan.may_fill_up and self.outages)
+        if kind and not (is_short and needs_space):
             spare = ANY if self.plan.is_loose and not needs_majority else 1
             world.service.note(kind, node, began_s, failure, spare=spare)
         is_unknown = failure and failure.outcome is Outcome.UNKNOWN

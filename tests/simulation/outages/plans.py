@@ -2,7 +2,7 @@
 
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 APPLICATIONS = ("limiter", "claims", "sessions", "renewals", "counters", "deliveries")
 
@@ -23,6 +23,7 @@ class Plan:
         claims, deletes: the options of its share.
         disk_bytes: if not 0, all disks are so small, and a cache in database 1 fills them.
         eviction: the policy of that database.
+        cache_ttl_s: of its keys; 0 for one that outlasts the world if the database evicts.
         link_bytes_per_s: if not 0, each link is so thin, and large values cross it.
     """
 
@@ -37,11 +38,18 @@ class Plan:
     deletes: str = "lose"
     disk_bytes: int = 0
     eviction: str = "noeviction"
+    cache_ttl_s: float = 0.0
     link_bytes_per_s: int = 0
 
     @property
     def has_regions(self):
         return len(self.nodes) > 1
+
+    @property
+    def may_fill_up(self):
+        """Whether expired values may fill the disks, as a region that is away may extend them."""
+        keeps_expired = self.has_regions and self.outages and self.eviction == "noeviction"
+        return bool(self.disk_bytes and keeps_expired)
 
 
 def draw(seed, *, regions):
@@ -58,7 +66,7 @@ def draw(seed, *, regions):
         applications[0] = "deliveries"
     if random.Random(f"{seed}/flushes").random() < 0.3:
         applications.append("flushes")
-    return Plan(
+    plan = Plan(
         nodes={name: rng.choice((3, 3, 4) if regions else (3, 3, 4, 5)) for name in names},
         skews_ms={name: rng.randrange(-3000, 3001, 1000) * are_clocks_apart for name in names},
         outages=outages,
@@ -74,3 +82,6 @@ def draw(seed, *, regions):
         eviction=rng.choice(("noeviction",) * 3 + ("volatile-ttl", "allkeys-random")),
         link_bytes_per_s=rng.choice((250_000, 1_000_000)) if scarce == "link" else 0,
     )
+    if plan.may_fill_up and rng.random() < 0.5:
+        return replace(plan, eviction="volatile-ttl", cache_ttl_s=1.0)
+    return plan

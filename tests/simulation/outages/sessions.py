@@ -154,7 +154,7 @@ class Renewals(Application):
             renewal = await self._ask("renewals", site, line)
             is_in_time = renewal.ended_s < last.began_s + ttl_s - ERROR_S
             if renewal.reply is None and is_in_time and history.must_know(renewal, last):
-                self._lost(f"{renewal}, after {last}", key)
+                self._history.broken("renewal", f"{renewal}, after {last}", key)
             if is_last:
                 self._kept += [(key, renewal)] * (renewal.reply == "v")
                 return
@@ -164,9 +164,4 @@ class Renewals(Application):
         for key, renewal in self._kept:
             for read in await self._history.last_reads(f"GET {key}"):
                 if read.reply is None:
-                    self._lost(f"{read}, after {renewal}", key)
-
-    def _lost(self, text, key):
-        """A node that is short of space may drop what has expired as far as it knows."""
-        if not self._plan.disk_bytes:
-            self._history.broken("renewal", text, key)
+                    self._history.broken("renewal", f"{read}, after {renewal}", key)

@@ -26,17 +26,18 @@ def disks(globe, *regions):
 
 
 @pytest.mark.slow
-def test_two_regions_that_are_full_of_small_expired_keys_collect_them_after_the_heal():
+@pytest.mark.parametrize("text", ["v", LARGE.decode()], ids=["small", "large"])
+def test_two_regions_that_are_full_of_expired_keys_collect_them_after_the_heal(text):
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
         globe.cut("eu", "us")
         for disk in disks(globe, "eu", "us"):
-            disk.bytes_max = disk.held_bytes + 4000
+            disk.bytes_max = disk.held_bytes + 4000 + 10 * len(text)
         for at in ("eu1", "us1"):
             with suppress(OutOfSpace):
                 for number in range(1000):
-                    await globe.put(at, cart(f"{at}:{number}"), "v", ttl_s=1)
+                    await globe.put(at, cart(f"{at}:{number}"), text, ttl_s=1)
         for disk in disks(globe, "eu", "us"):
             disk.bytes_max = disk.held_bytes
         globe.heal("eu", "us")
@@ -53,7 +54,7 @@ def test_two_regions_that_are_full_of_small_expired_keys_collect_them_after_the_
 
 
 @pytest.mark.slow
-def test_a_member_that_was_removed_stays_removed_when_its_expired_set_makes_way():
+def test_an_expired_set_stays_while_a_region_that_may_have_extended_it_is_out_of_reach():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="each")
@@ -66,13 +67,13 @@ def test_a_member_that_was_removed_stays_removed_when_its_expired_set_makes_way(
         await globe.update("us1", redis("k"), Add(Kind.SET, (b"added",)), Touch(None, ttl_ms=10**6))
         for disk in disks(globe, "eu"):
             disk.full = True
-        await until(lambda: globe.worlds["eu"].counted()["expired_keys_replaced"], within_s=20)
+        await asyncio.sleep(20)
         for disk in disks(globe, "eu"):
             disk.full = False
         globe.heal("eu", "us")
         await asyncio.gather(globe.wait("eu", "us"), globe.wait("us", "eu"))
         for at in ("eu1", "us1"):
-            assert (await globe.content(at, redis("k"))).value == [b"added"]
+            assert (await globe.content(at, redis("k"))).value == sorted([b"added", LARGE])
 
     on_globe(story, ALONE, excused=FULL)
 
@@ -92,10 +93,10 @@ def test_a_region_whose_clocks_are_ahead_replaces_no_value_that_lives_in_the_oth
             disk.full = True
         await asyncio.sleep(10)
         assert await globe.shown("us1", cart("k")) == {LARGE.decode()}
-        globe.cut("eu", "us")
-        await until(lambda: eu.counted()["expired_keys_replaced"], within_s=20)
+        await until(lambda: eu.counted()["expired_keys_replaced"], within_s=30)
 
-    on_globe(story, ALONE, excused=FULL)
+    settings = replace(ALONE.settings, tombstone_collection=False)  # or that comes first
+    on_globe(story, replace(ALONE, settings=settings), excused=FULL)
 
 
 def test_a_key_that_one_region_evicts_goes_in_all():

@@ -59,8 +59,11 @@ _STEPS = STYLES | SORTED
 ALONE = ("sliding", "rename", "multi", "scan", "contest")
 """Styles that are methods of `RedisClients`."""
 
-SLIDING = {"sliding": {"allow_mult": True, "sloppy_quorum": True}}
-"""The bucket type of the style `sliding`, which goes through the API of data types."""
+SLIDING = {
+    "sliding": {"allow_mult": True, "sloppy_quorum": True, "w": 1, "dw": 1},
+    "majority": {"allow_mult": True, "sloppy_quorum": False},
+}
+"""The bucket types of the style `sliding`, which goes through the API of data types."""
 
 CLIENTS = 3
 CHANGES_MAX = 24
@@ -519,9 +522,10 @@ class RedisClients:
             key.reference.reads.append(Read("SCAN", began_s, self._world.true_s(), shown))
 
     async def _sliding_once(self):
-        """A counter with loose quorums and a sliding TTL. Most updates go through one primary."""
+        """A counter with a sliding TTL, of each type in turn. Most updates use one primary."""
         world, rng, commands = self._world, self._rng, self._commands
-        key = Key(b"sliding", b"b", b"k%d" % len(self._sliding))
+        is_strict = len(self._sliding) % 2 == 1
+        key = Key(b"majority" if is_strict else b"sliding", b"b", b"k%d" % len(self._sliding))
         changes = self._sliding[key] = []
         ttl_s, home = 1.5 + commands.error_s, None
         for n in range(CHANGES_MAX):
@@ -534,10 +538,10 @@ class RedisClients:
             change = Extension(
                 f"{key} + 4**{n} at {at}", frozenset({f"{n}"}), began_s=world.true_s()
             )
-            change.ttl_s = math.inf if is_last else ttl_s
+            change.ttl_s, change.is_strict = math.inf if is_last else ttl_s, is_strict
             changes.append(change)
             # A node that has heard no other clock goes by its own.
-            w = 1 + commands.has_wrong_clock
+            w = 1 + (commands.has_wrong_clock or is_strict)
             asked = RequestOptions(w=w, dw=1, pw=1, ttl_s=0 if is_last else ttl_s)
             update = Update((AddInteger(Kind.COUNTER, 4**n),))
             machine, began_s = world.machines[at], world.loop.time()
@@ -589,9 +593,6 @@ class RedisClients:
         possible = {
             item for one in changes if one.outcome is not Outcome.FAILED for item in one.adds
         }
-        # A node that is short of space deletes an expired key without the replicas out of reach.
-        if world.counted()["expired_keys_replaced"]:
-            changes = [one for one in changes if one.is_healthy]
         kept = kept_alive(changes, self._commands.error_s)
         self.counts["sliding increments"] += len(kept)
         for rule, items in ("slid away", kept - shown), ("definite", shown - possible):

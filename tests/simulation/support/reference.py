@@ -70,17 +70,19 @@ class Extension(Change):
         process: of the primary that was asked.
         has_own_copy: whether that had free space. Otherwise only other nodes may have stored it.
         is_healthy: whether nothing had failed for a while.
+        is_strict: whether it and the earlier ones had strict majority quorums.
     """
 
     shown: frozenset = frozenset()
     process: object = None
     has_own_copy: bool = True
     is_healthy: bool = False
+    is_strict: bool = False
 
     def extends(self, earlier):
         """Whether it must have seen an earlier one, or has found the same incarnation."""
         is_in_own_copy = self.process is earlier.process and earlier.has_own_copy
-        if is_in_own_copy or self.is_healthy or earlier.adds <= self.shown:
+        if is_in_own_copy or self.is_healthy or self.is_strict or earlier.adds <= self.shown:
             return True
         return self._oldest == earlier._oldest
 

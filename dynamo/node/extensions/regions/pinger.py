@@ -108,7 +108,6 @@ class RegionPinger:
         # so that a slow link does not look like a wrong clock.
         least_ms = pong.now_ms - self._time.now_ms()
         heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms) if pong.now_ms else None
-        facts.clock_ahead_ms[region] = heard.clock_ahead_ms or 0
         facts.received_ms[region] = max(facts.received_ms.get(region, 0), pong.delivered_ms)
         shares = (one for one in self._local.config.shares.values() if region in one.among)
         is_agreed = all(heard.terms.get(one.origin) == self._local.terms(one) for one in shares)

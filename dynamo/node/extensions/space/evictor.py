@@ -4,10 +4,9 @@ A value is never dropped without a change of the clock, so equal clocks still me
 tombstone is an ordinary delete with a dot of its own, which every release can merge, repair and
 collect.
 
-1. The other primaries that answer report their clocks, and this node fetches the versions that it
-   lacks. Eviction is decided on the merged state, so the key stays if any primary has extended its
-   TTL. A slow primary is skipped only if a majority has answered, not counting replicas that may
-   have lost writes.
+1. The other replicas report their clocks, and this node fetches the versions that it lacks
+   (`replica_survey.py`). Eviction is decided on the merged state, so the key stays if a client has
+   extended its TTL.
 2. The tombstone covers exactly that merged state. Any value that the evicted values were hiding
    stays hidden (`core/deaths.py`). A concurrent write survives the tombstone, unless the key is a
    data type in a bucket with eviction.
@@ -15,17 +14,16 @@ collect.
    it. Then the other primaries are sent it, without a quorum and without hints: repair brings it to
    the rest.
 
-An absent replica may have extended the TTL of these values. It loses them anyway, as with a delete.
 Fetched values are never stored or sent on, so they cannot reappear after their tombstone has been
 collected.
 """
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.chunks.heads import whole_bytes
@@ -33,21 +31,17 @@ from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.conflicts import is_live
 from dynamo.core.deaths import death_ms, is_dead, tombstone_for
 from dynamo.core.features import Feature
-from dynamo.core.ids import Actor, NodeId, decode_key
-from dynamo.core.needs import first_unmet, majorities
+from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, Siblings
-from dynamo.errors import DynamoError, PeerError
-from dynamo.node.calls import Send, call, call_all, held_clock
+from dynamo.errors import DynamoError
+from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.space.replica_survey import ReplicaSurvey, eviction_of
 from dynamo.node.extensions.space.victims import SMALL_BYTES, Victim, Victims
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
-from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
-
-ASK_S_MAX: Final = 0.5
-SILENT_S: Final = 5.0
-"""How long eviction avoids a peer that has timed out, since writes may wait for the space."""
+from dynamo.rpc.messages.replicas import ReplicaPut
 
 _T = TypeVar("_T")
 
@@ -87,84 +81,34 @@ class Evictor:
         self._send = send
         self._victims = victims
         self._timeout_s = ctx.config.replica_timeout_s
-        self._silent_until_s: dict[NodeId, float] = {}
+        self._survey = ReplicaSurvey(ctx, view, stores, send)
 
     async def replace(self, victims: Sequence[Victim], *, evicts_small: bool) -> bool:
         """Replace by tombstones the keys that may still be evicted.
 
         Returns whether any was stored.
         """
-        # Take the time before the other replicas are asked about extended TTLs.
+        # Take the times before the other replicas are asked about extended TTLs.
         by_ms, commits = self._victims.expired_by_ms(), _Commits()
-        clocks = await asyncio.gather(*(self._clocks_of(victim.key) for victim in victims))
-        for victim, theirs in zip(victims, clocks, strict=True):
-            if theirs is None:
+        final_ms = {victim: self._victims.final_by_ms(victim.key, by_ms) for victim in victims}
+        surveys = await asyncio.gather(*(self._survey.ask(victim.key) for victim in victims))
+        for victim, answers in zip(victims, surveys, strict=True):
+            if answers is None:
                 continue
             with suppress(DynamoError):  # a disk or peer failed; the next pass retries the key
-                merged = await self._merged(victim.key, theirs)
+                merged = await self._survey.merge(victim.key, answers)
                 state = encode_siblings(merged)
-                if self._may_evict(victim, state, by_ms, evicts_small=evicts_small):
+                if self._may_evict(victim, state, final_ms[victim], evicts_small=evicts_small):
                     self._store(victim.key, merged, state, commits)
         return await commits.any_stored()
 
-    def _others(self, key: bytes) -> list[NodeId]:
-        view = self._view
-        return [node for node in view.primaries(key) if node != view.me and node in view.reachable]
-
-    async def _clocks_of(self, key: bytes) -> dict[NodeId, CopyHeld] | None:
-        """The other primaries' clocks of a key; None if too few of the reachable ones answer."""
-        now_s, others = self._ctx.clock_s(), self._others(key)
-        quick = [node for node in others if self._silent_until_s.get(node, 0) <= now_s]
-        clocks = await self._ask(quick, key, min(self._timeout_s, ASK_S_MAX))
-        if not self._are_enough(key, clocks):
-            slow = [node for node in self._others(key) if node not in clocks]
-            clocks |= await self._ask(slow, key, self._timeout_s)
-        return clocks if self._are_enough(key, clocks) else None
-
-    def _are_enough(self, key: bytes, told: Mapping[NodeId, CopyHeld]) -> bool:
-        """Whether these nodes and this one are a majority of the primaries, or all in reach."""
-        view = self._view
-        properties = view.properties.of(decode_key(key)[:2])
-        if properties is None or told.keys() >= {*self._others(key)}:
-            return True
-        preference = view.preference_list(key, properties.n_val)
-        sure = {node for node, held in told.items() if not held.may_lack}
-        if not self._stores.may_lack(key):
-            sure.add(view.me)
-        return first_unmet(majorities(preference.replica_sets), sure) is None
-
-    async def _ask(
-        self, nodes: list[NodeId], key: bytes, timeout_s: float
-    ) -> dict[NodeId, CopyHeld]:
-        ctx, request = self._ctx, ReplicaGet(key, "", True)
-        replies = await call_all(self._send, dict.fromkeys(nodes, request), timeout_s)
-        for node, reply in replies.items():
-            if isinstance(reply, PeerError):
-                self._silent_until_s[node] = ctx.clock_s() + SILENT_S
-        return {node: reply for node, reply in replies.items() if isinstance(reply, CopyHeld)}
-
-    async def _merged(self, key: bytes, clocks: Mapping[NodeId, CopyHeld]) -> Siblings:
-        """The merge of what this node and the nodes in `clocks` hold of a key."""
-        fetcher, theirs = self._stores.objects.fetcher, EMPTY
-        if fetcher.would_wait(key):
-            await fetcher.fetched([key], self._ctx.clock_s() + self._timeout_s)
-        merged = self._stores.known(key)
-        for node, clock in clocks.items():
-            if not merged.clock().covers(held_clock(clock.data)):
-                request = ReplicaGet(key, "", False)
-                held = await call(self._send, node, request, self._timeout_s)
-                theirs = theirs.merge(decode_siblings(held.data))
-                merged = self._stores.known(key).merge(theirs)
-        return merged
-
     def _may_evict(self, victim: Victim, state: bytes, by_ms: int, *, evicts_small: bool) -> bool:
         at_ms = death_ms(state)
-        by_ms -= self._view.regions.behind_ms(victim.key)
         if at_ms is not None and at_ms <= max(by_ms, 0):
             return True
         return (
             (at_ms or math.inf) <= victim.until_ms
-            and self._victims.policy_of(victim.key) is not Eviction.NONE
+            and eviction_of(self._view, victim.key) is not Eviction.NONE
             and (evicts_small or whole_bytes(state) > SMALL_BYTES)
         )
 
@@ -182,7 +126,7 @@ class Evictor:
             state = self._write(key, merged, commits, has_copy=not own.is_empty)
             counters.evicted_keys += is_evicted
             counters.expired_keys_replaced += not is_evicted
-            for node in self._others(key):
+            for node in self._survey.other_primaries(key):
                 self._send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
         elif is_live(own):  # another node has written the tombstone
             commits.begin(partial(objects.merge, key, state))
@@ -196,7 +140,7 @@ class Evictor:
         Returns the encoded state.
         """
         # A cache may lose a concurrent write, but must not show a stale one.
-        is_cache = self._victims.policy_of(key) is not Eviction.NONE
+        is_cache = eviction_of(self._view, key) is not Eviction.NONE
         tombstone = tombstone_for(
             merged, wins=is_cache and self._view.level >= Feature.WINNING_DELETES.level
         )

@@ -21,11 +21,12 @@ from typing import Final
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.chunks.heads import content_bytes
 from dynamo.core.codec import decode_siblings
-from dynamo.core.ids import NodeId, check_encoded_key, decode_key
+from dynamo.core.ids import NodeId, check_encoded_key
 from dynamo.core.quorum import WriteQuorum
 from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import QuorumError, StorageError, out_of_space
 from dynamo.node.calls import DONE, Send, call_all
+from dynamo.node.extensions.space.replica_survey import eviction_of
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.requests.writes.write import no_space_on
@@ -55,8 +56,7 @@ class QuorumSpace(Part):
 
     def evicts(self, key: bytes) -> bool:
         """Whether the bucket of a key has eviction."""
-        properties = self._view.properties.of(decode_key(key)[:2])
-        return properties is not None and properties.eviction is not Eviction.NONE
+        return eviction_of(self._view, key) is not Eviction.NONE
 
     # -- the coordinator -------------------------------------------------------------------------
 

@@ -4,7 +4,7 @@
 2. The values of expired keys, in copies and hints. Their tombstones wait for the collector.
 3. Live keys of buckets with the property `eviction`.
 
-None of this needs free space or an absent node. It is not paced, because writes may wait for it.
+None of this needs free space. It is not paced, because writes may wait for it.
 
 The tombstone of a small key is about as large as the key, which is gone only once it is collected.
 So small keys are evicted only if collecting the existing tombstones would not free enough.

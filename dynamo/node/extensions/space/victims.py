@@ -1,6 +1,7 @@
 """Chooses the keys to evict when disk space is short, without reading their stored objects.
 
-    expired    of any bucket, the largest first; last those that another region may have extended
+    expired    the largest first, unless absent nodes or regions may have extended them; in buckets
+               with eviction those too
     evicted    of buckets that ask for it: the nearest expiries, or keys at random
 
 One pass over the lists chooses an eighth of the keys that may be evicted, so the work per key does
@@ -20,6 +21,7 @@ from dynamo.core.ids import decode_key, prefixes_of
 from dynamo.errors import CodecError, Corrupted
 from dynamo.node.calls import committed
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.space.replica_survey import eviction_of, rule_out_extension
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
@@ -82,10 +84,17 @@ class Victims:
         """Expiries up to this instant are final: no TTL extension can still be acknowledged."""
         return self._passed_ms() - SETTLED_MS
 
-    def policy_of(self, key: bytes) -> Eviction:
-        """The eviction policy of an encoded key's bucket."""
-        properties = self._view.properties.of(decode_key(key)[:2])
-        return Eviction.NONE if properties is None else properties.eviction
+    def final_by_ms(self, key: bytes, by_ms: int) -> int:
+        """The same for one key: other regions may have extended it, unless its bucket evicts."""
+        evicts = eviction_of(self._view, key) is not Eviction.NONE
+        return by_ms if evicts else self._view.regions.settled_ms(key, by_ms)
+
+    def _is_replaceable(self, key: bytes, at_ms: float, by_ms: int) -> bool:
+        """Whether an expired key is worth a survey. Others must not crowd it out of the list."""
+        view = self._view
+        return eviction_of(view, key) is not Eviction.NONE or (
+            at_ms <= self.final_by_ms(key, by_ms) and rule_out_extension(view, key, view.reachable)
+        )
 
     async def choose(self, *, only_hints: bool, evicts_small: bool) -> list[Victim]:
         """The next keys to evict, in order: expired ones first, then by their bucket's policy.
@@ -102,12 +111,12 @@ class Victims:
         evicted_bytes_min = math.inf if only_hints else 0 if evicts_small else SMALL_BYTES + 1
         async for key, at_ms, size_bytes in self._listed(only_hints=only_hints):
             if at_ms <= by_ms:
-                if size_bytes > SMALL_BYTES:
+                if size_bytes > SMALL_BYTES and self._is_replaceable(key, at_ms, by_ms):
                     is_settled = at_ms <= regions.settled_ms(key, by_ms)
                     rank = -size_bytes if is_settled else 1 / size_bytes
                     expired.offer(rank, Victim(key, by_ms, size_bytes))
             elif size_bytes >= evicted_bytes_min:
-                policy = self.policy_of(key)
+                policy = eviction_of(self._view, key)
                 if policy is Eviction.VOLATILE_TTL and at_ms < math.inf:
                     nearest.offer(at_ms, Victim(key, at_ms, size_bytes))
                 elif policy is Eviction.ALLKEYS_RANDOM and not self._has_copy(key):
@@ -181,7 +190,7 @@ class Victims:
                     after = storage_key
                     if (key := self._key_at(storage_key)) is None:
                         continue
-                    if self.policy_of(key) is not Eviction.ALLKEYS_RANDOM:
+                    if eviction_of(self._view, key) is not Eviction.ALLKEYS_RANDOM:
                         bucket = partition_prefix(partition) + prefixes_of(key)[0]
                         if len(bucket) < CUT_BYTES:
                             after = after_prefix(bucket) or storage_key

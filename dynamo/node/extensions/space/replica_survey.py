@@ -1,0 +1,156 @@
+"""Asks a key's replicas what they hold, before a node that is short of space removes its values.
+
+This node's view of an expiry may be out of date, since a client may have extended the TTL through
+other nodes. So an expired value is removed only if a majority of its primaries has answered, and
+the nodes that have not are too few to have acknowledged an extension with the bucket's quorums:
+
+    strict, W=2 of 3    two primaries must answer
+    sloppy, W=2 of 3    all primaries; or two, and all other nodes, which may have stood in
+    W=1                 all primaries
+
+A bucket with eviction has chosen to lose keys rather than refuse writes. There the primaries in
+reach are enough, even if this node reaches none.
+"""
+
+from collections.abc import Mapping, Set
+from typing import Final, NamedTuple
+
+from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.codec import decode_siblings
+from dynamo.core.ids import NodeId, decode_key
+from dynamo.core.needs import first_unmet, majorities
+from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.tally import QuorumVerdict, Tally
+from dynamo.errors import BadRequest, NotReady, PeerError
+from dynamo.node.calls import Send, call, call_all, held_clock
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores.stores import Stores
+from dynamo.rpc.messages.replicas import ClocksHeld, CopyHeld, FindCopies, ReplicaGet
+
+ASK_S_MAX: Final = 0.5
+SILENT_S: Final = 5.0
+"""How long a survey avoids a peer that has timed out, since writes may wait for the space."""
+
+
+def eviction_of(view: ClusterView, key: bytes) -> Eviction:
+    """The eviction policy of an encoded key's bucket."""
+    properties = view.properties.of(decode_key(key)[:2])
+    return Eviction.NONE if properties is None else properties.eviction
+
+
+def rule_out_extension(view: ClusterView, key: bytes, nodes: Set[NodeId]) -> bool:
+    """Whether some of these nodes must have each acknowledged extension of an encoded key."""
+    if (properties := view.properties.of(decode_key(key)[:2])) is None:
+        return False
+    preference = view.preference_list(key, properties.n_val)
+    if nodes >= {*preference.primaries}:
+        return True
+    if first_unmet(majorities(preference.replica_sets), nodes) is not None:
+        return False
+    try:
+        quorum = properties.write_quorum()
+    except BadRequest:  # its W exceeds its n_val, so each request has named its own
+        return False
+    others = {*preference.primaries, *(preference.stand_ins if quorum.sloppy else ())} - nodes
+    tally = Tally(quorum, preference.slots_among(others), preference.sets, preference.machines)
+    return tally.verdict is QuorumVerdict.LOST
+
+
+class SurveyAnswers(NamedTuple):
+    """The encoded clocks of a key at other nodes: of the primaries' copies, and of all hints."""
+
+    copies: Mapping[NodeId, CopyHeld]
+    hints: list[bytes]
+
+
+class ReplicaSurvey:
+    """Finds out what the replicas of a key hold together. Keys are encoded."""
+
+    def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send) -> None:
+        self._view = view
+        self._stores = stores
+        self._send = send
+        self._clock_s = ctx.clock_s
+        self._timeout_s = ctx.config.replica_timeout_s
+        self._quick_s = min(self._timeout_s, ASK_S_MAX)
+        self._silent_until_s: dict[NodeId, float] = {}
+
+    def other_primaries(self, key: bytes) -> list[NodeId]:
+        """The other primaries of a key that can be reached."""
+        view = self._view
+        return [node for node in view.primaries(key) if node != view.me and node in view.reachable]
+
+    async def ask(self, key: bytes) -> SurveyAnswers | None:
+        """The clocks of a key at other nodes; None if too few answer."""
+        # Stand-ins come first, or a hint could pass to a primary between the two questions.
+        stand_ins, hints = await self._ask_stand_ins(key)
+        now_s, others = self._clock_s(), self.other_primaries(key)
+        quick = [node for node in others if self._silent_until_s.get(node, 0) <= now_s]
+        copies = await self._ask_primaries(quick, key, self._quick_s)
+        if not self._are_enough(key, copies, stand_ins):
+            slow = [node for node in self.other_primaries(key) if node not in copies]
+            copies |= await self._ask_primaries(slow, key, self._timeout_s)
+        return SurveyAnswers(copies, hints) if self._are_enough(key, copies, stand_ins) else None
+
+    async def merge(self, key: bytes, answers: SurveyAnswers) -> Siblings:
+        """The merge of what this node and the primaries that have answered hold of a key.
+
+        Raises:
+            NotReady: a stand-in has a write that they lack.
+            DynamoError: a disk or a peer has failed.
+        """
+        fetcher, theirs = self._stores.objects.fetcher, EMPTY
+        if fetcher.would_wait(key):
+            await fetcher.fetched([key], self._clock_s() + self._timeout_s)
+        merged = self._stores.known(key)
+        for node, clock in answers.copies.items():
+            if not merged.clock().covers(held_clock(clock.data)):
+                held = await call(self._send, node, ReplicaGet(key, "", False), self._timeout_s)
+                theirs = theirs.merge(decode_siblings(held.data))
+                merged = self._stores.known(key).merge(theirs)
+        if not all(merged.clock().covers(held_clock(hint)) for hint in answers.hints):
+            raise NotReady("a hint of the key has not been delivered yet")
+        return merged
+
+    def _are_enough(
+        self, key: bytes, copies: Mapping[NodeId, CopyHeld], stand_ins: Set[NodeId]
+    ) -> bool:
+        view = self._view
+        sure = {node for node, held in copies.items() if not held.may_lack}
+        if not self._stores.may_lack(key):
+            sure.add(view.me)
+        if eviction_of(view, key) is Eviction.NONE:
+            return rule_out_extension(view, key, sure | stand_ins)
+        has_majority = 2 * len(sure.intersection(primaries := view.primaries(key))) > len(primaries)
+        return has_majority or copies.keys() >= {*self.other_primaries(key)}
+
+    async def _ask_primaries(
+        self, nodes: list[NodeId], key: bytes, timeout_s: float
+    ) -> dict[NodeId, CopyHeld]:
+        request = ReplicaGet(key, "", True)
+        replies = await call_all(self._send, dict.fromkeys(nodes, request), timeout_s)
+        for node, reply in replies.items():
+            if isinstance(reply, PeerError):
+                self._silent_until_s[node] = self._clock_s() + SILENT_S
+        return {node: reply for node, reply in replies.items() if isinstance(reply, CopyHeld)}
+
+    async def _ask_stand_ins(self, key: bytes) -> tuple[set[NodeId], list[bytes]]:
+        """The stand-ins that count as having answered, and the clocks of their hints.
+
+        They matter only while a primary of a sloppy bucket is out of reach. A coordinator takes the
+        first stand-ins that it reaches, so no more than N are asked, however large the cluster is.
+        """
+        view = self._view
+        properties = view.properties.of(decode_key(key)[:2])
+        if properties is None or properties.eviction is not Eviction.NONE:
+            return set(), []
+        preference = view.preference_list(key, properties.n_val)
+        if not properties.sloppy_quorum or view.reachable.issuperset(preference.primaries):
+            return set(), []
+        nodes = [node for node in preference.stand_ins if node in view.reachable]
+        requests = dict.fromkeys(nodes[: properties.n_val], FindCopies(key, view.ring.epoch))
+        replies = await call_all(self._send, requests, self._timeout_s)
+        held = {node: reply for node, reply in replies.items() if isinstance(reply, ClocksHeld)}
+        hints = [clock for reply in held.values() for clock in reply.clocks]
+        return {*held, *nodes[properties.n_val :]}, hints
