@@ -206,7 +206,8 @@ class Datatypes:
         # Assume that a primary answers. If this node coordinates the read, it replaces the 1 with
         # the number of primaries that answered.
         request.primaries = 1
-        applied, by_stand_ins = await request, not request.primaries
+        applied = await request
+        by_stand_ins = request.is_at_stand_ins_only or not request.primaries
         _raise_refusal(applied, by_stand_ins)
         if not return_content:
             return DatatypeView(None, {}, self._left_ms(at_ms), by_stand_ins)

@@ -38,6 +38,7 @@ from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, ObjectTooLa
 from dynamo.node.extensions.updates.coordinator import DeleteResult as DeleteResult
 from dynamo.node.node import Node
 from dynamo.node.requests.batcher import BATCH_KEYS_MAX
+from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.tracing import Trace as Trace
 
 _T = TypeVar("_T")
@@ -64,10 +65,12 @@ class PutResult(NamedTuple):
     Attributes:
         view: the object after the write, if the client asked for that.
         left_ms: the time until the value expires; None if it does not.
+        is_from_stand_ins: no primary has taken part, so the write has not met their values.
     """
 
     view: ObjectView | None = None
     left_ms: int | None = None
+    is_from_stand_ins: bool = False
 
 
 _STORED: Final = PutResult()
@@ -303,13 +306,13 @@ class Objects:
         return request.with_result(partial(self._put_result, at_ms, return_object))
 
     def _put_result(
-        self, at_ms: int | None, return_object: bool, request: KeyRequest[Any]
+        self, at_ms: int | None, return_object: bool, request: AnyWriteRequest
     ) -> PutResult:
         view = None
         if return_object:
             key_hash = self._key_hash_for(request.key)
             view = view_of(request.state, request.conflicts, self._cluster_ms, key_hash=key_hash)
-        return PutResult(view, self._ttl_left_ms(at_ms))
+        return PutResult(view, self._ttl_left_ms(at_ms), request.is_at_stand_ins_only)
 
     async def touch(
         self,
@@ -439,5 +442,5 @@ class Objects:
         return properties
 
 
-def _empty_put_result(_key_request: KeyRequest[Any]) -> PutResult:
-    return _STORED
+def _empty_put_result(request: AnyWriteRequest) -> PutResult:
+    return PutResult(is_from_stand_ins=True) if request.is_at_stand_ins_only else _STORED

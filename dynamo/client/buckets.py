@@ -11,6 +11,7 @@ from dynamo.client.answers import (
     expect_status,
     key_existed,
     parse_found,
+    reached_primary,
     require_route,
 )
 from dynamo.client.bucket_requests import LISTING_S as LISTING_S
@@ -22,7 +23,7 @@ from dynamo.client.codecs import Codec, T, decode_with, encode_with
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.headers import TTL, VCLOCK, write_headers
 from dynamo.client.indexes import Indexes, entries_beside, with_indexes
-from dynamo.client.mistakes import warn_of_stand_ins
+from dynamo.client.mistakes import UNDELETED, warn_of_stand_ins
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -130,7 +131,10 @@ class BucketClient(WholeBucket, Generic[T]):
         full_key = self._requests.key(key)
         headers = {} if context is None else {VCLOCK: str(context)}
         request = ClientRequest(method="DELETE", path=key_path(full_key), headers=headers)
-        return key_existed(await self._requests.ask(full_key, request, options, DeleteOptions))
+        answer = await self._requests.ask(full_key, request, options, DeleteOptions)
+        if (was_there := key_existed(answer)) and not reached_primary(answer):
+            warn_of_stand_ins(UNDELETED)
+        return was_there
 
     async def get_many(
         self, keys: Iterable[Name], **options: Unpack[ReadOptions]

@@ -3,9 +3,13 @@
 import inspect
 import warnings
 from collections.abc import Iterable, Mapping
+from typing import Final
 
 from dynamo.core.buckets.property_rules import known_names
 from dynamo.core.typos import suspected_name
+
+UNDELETED: Final = "an older value may outlive the delete"
+"""What it means if a delete has reached no primary."""
 
 
 class UsageWarning(UserWarning):

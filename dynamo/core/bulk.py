@@ -109,7 +109,7 @@ class BulkResult(Struct, omit_defaults=True, gc=False):
     """The result for one key, with the status and fields that a single request would return.
 
     Attributes:
-        primaries: how many primaries answered a read; 0 if only stand-ins did.
+        primaries: 0 if no primary took part, but only stand-ins; otherwise left out.
         ttl_s: the TTL of the value that a write stored.
         definite: whether a failed request surely had no effect.
     """

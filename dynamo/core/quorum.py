@@ -49,6 +49,7 @@ class ReadQuorum:
         basic_quorum: with `notfound_ok` off, fail once a majority of replicas lacks the key.
         notfound_ok: "not found" counts as an answer.
         sloppy: stand-ins may replace unreachable primaries.
+        counts_refilling: primaries that may have lost data count as stand-ins, if others are few.
     """
 
     n: int
@@ -58,6 +59,7 @@ class ReadQuorum:
     basic_quorum: bool = False
     notfound_ok: bool = True
     sloppy: bool = True
+    counts_refilling: bool = False
 
     @cached_property
     def needed(self) -> int:

@@ -41,7 +41,7 @@ class Tally:
         self.good: set[NodeId] = set()
 
     def asked(self, stand_in: NodeId, primary: NodeId) -> None:
-        """A stand-in was asked too. Report it before the failure of the node that it replaces."""
+        """A stand-in was asked too, so a quorum that was lost may be pending again."""
         self._stands_in_for[stand_in] = primary
         self._waiting.add(stand_in)
 
@@ -148,6 +148,12 @@ class ReadTally(Tally):
     def failed(self, node: NodeId) -> None:
         super().failed(node)
         self._failed.add(node)
+
+    def count_as_stand_in(self, node: NodeId, *, has_key: bool) -> None:
+        """Count a primary whose answer was taken for a failure, but not as a primary."""
+        self._failed.discard(node)
+        self._stands_in_for[node] = node
+        (self.succeeded if has_key else self.missing)(node)
 
     @property
     def verdict(self) -> QuorumVerdict:

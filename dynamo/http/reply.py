@@ -66,7 +66,8 @@ def receipt_line(receipt: str) -> str:
 
 def with_stand_in_header(reply: HttpReply, applies: bool = True) -> HttpReply:
     """Add the header `X-Dynamo-Primaries: 0` (only stand-ins answered) if `applies` is true."""
-    return reply._replace(head=f"{reply.head}X-Dynamo-Primaries: 0\r\n") if applies else reply
+    line = "X-Dynamo-Primaries: 0\r\n"
+    return reply._replace(head=reply.head + line) if applies and line not in reply.head else reply
 
 
 STATUS_LINES: Final = {

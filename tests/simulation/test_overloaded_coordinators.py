@@ -1,5 +1,8 @@
 """Where a write is forwarded when those who should coordinate it have too much to do."""
 
+from contextlib import nullcontext
+from dataclasses import replace
+
 import pytest
 
 from chaos.simulation.world import Options, World
@@ -45,7 +48,7 @@ def test_a_write_goes_to_the_next_primary_if_the_first_has_too_much_to_do() -> N
     in_world(1, Options(nodes=5), scenario)
 
 
-def test_a_write_is_refused_for_certain_after_two_primaries_with_too_much_to_do() -> None:
+def test_a_strict_write_is_refused_for_certain_after_two_primaries_with_too_much_to_do() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         asked: list[NodeId] = []
@@ -53,9 +56,24 @@ def test_a_write_is_refused_for_certain_after_two_primaries_with_too_much_to_do(
         for name in (first, second, third):
             overload(world, name, asked)
         with pytest.raises(Overloaded) as refused:
-            await put(world, outsider(world), KEY, "x", W2)
+            await put(world, outsider(world), KEY, "x", replace(W2, sloppy=False))
         assert refused.value.definite
         assert asked == [first, second]
         assert not holders(world, KEY)
 
     in_world(1, Options(nodes=5), scenario)
+
+
+@pytest.mark.parametrize("nodes", [4, 5])
+def test_a_sloppy_write_does_without_the_primaries_if_there_are_enough_stand_ins(nodes) -> None:
+    async def scenario(world: World) -> None:
+        await world.start_all()
+        asked: list[NodeId] = []
+        for name in (overloaded := primaries(world.node("n1"), KEY)):
+            overload(world, name, asked)
+        with pytest.raises(Overloaded) if nodes == 4 else nullcontext():
+            await put(world, outsider(world), KEY, "x", W2)
+        assert asked == [*overloaded]
+        assert bool(holders(world, KEY)) == (nodes == 5)
+
+    in_world(1, Options(nodes=nodes), scenario)

@@ -6,10 +6,12 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World
+from dynamo.api.databases import DATABASES
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
+from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -86,3 +88,22 @@ def test_a_primary_that_is_being_refilled_is_not_one_that_has_answered() -> None
             assert await read(world, name) == (False, 0)
 
     in_world(1, Options(nodes=5, seeds=5), scenario)
+
+
+def test_primaries_that_are_being_refilled_stand_in_for_a_sloppy_update_but_for_no_read() -> None:
+    async def scenario(world: World) -> None:
+        await world.start_all()
+        sloppy = {"sloppy_quorum": True}
+        await world.call("n1", lambda node: node.bucket_properties.change(DATABASES[1], sloppy))
+        world.crash("n1")
+        for name in ("n2", "n3"):
+            await asyncio.sleep(NOTICED_S)
+            world.crash(name)
+            world.wipe(name)
+            await world.start(name)
+        await asyncio.sleep(NOTICED_S)
+        assert await redis(world, "n2", "SELECT 1", "INCR k") == ["OK", 1]
+        assert (await redis(world, "n2", "SELECT 1", "GET k"))[1].startswith("TRYAGAIN")
+        assert (await redis(world, "n2", "INCR k"))[0].startswith("TRYAGAIN")
+
+    in_world(1, Options(seeds=3, partitions=8), scenario)

@@ -8,6 +8,7 @@ from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
 from dynamo.client.codecs import Codec, encode_with
 from dynamo.client.headers import FOREIGN_CONTEXT
 from dynamo.client.indexes import Indexes, with_indexes
+from dynamo.client.mistakes import UNDELETED, warn_of_stand_ins
 from dynamo.client.options import DeleteOptions, PutOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context
@@ -96,7 +97,9 @@ def _encode_delete(given: _Delete) -> tuple[bytes, bytes]:
 
 def _key_existed(result: BulkResult) -> bool:
     if result.primaries == 0:
-        raise only_stand_ins()
+        if result.status != 204:
+            raise only_stand_ins()
+        warn_of_stand_ins(UNDELETED)
     return result.status == 204 and FOREIGN_CONTEXT not in (result.warning or "")
 
 

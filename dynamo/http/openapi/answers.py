@@ -30,7 +30,7 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
         },
     ),
     "X-Dynamo-Primaries": (
-        "Only stand-ins answered the read, so a missing object may exist. Sent only then.",
+        "No primary took part, so they may hold values that the request missed. Sent only then.",
         {"type": "string", "const": "0"},
     ),
     "X-Dynamo-Warning": (

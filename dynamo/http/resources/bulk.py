@@ -235,6 +235,8 @@ def _render_stored(result: BulkResult, stored: PutResult) -> None:
     result.status = 204
     if stored.left_ms is not None:
         result.ttl_s = stored.left_ms / 1000
+    if stored.is_from_stand_ins:
+        result.primaries = 0
 
 
 def _render_deleted(result: BulkResult, deleted: DeleteResult) -> None:

@@ -137,7 +137,7 @@ class ObjectWrites:
     def _answer(
         self, request: HttpRequest, target: PathNames, is_new: bool, stored: PutResult
     ) -> HttpReply:
-        view, left_ms = stored
+        view, left_ms, is_from_stand_ins = stored
         reply = (
             request.derived[_parse_put_headers].stored
             if view is None
@@ -145,6 +145,8 @@ class ObjectWrites:
         )
         if left_ms is not None and "\nX-Dynamo-TTL:" not in reply.head:
             reply = reply._replace(head=reply.head + ttl_line(left_ms))
+        if is_from_stand_ins:
+            reply = with_stand_in_header(reply)
         if not is_new:
             return reply
         return reply._replace(status=201, head=f"Location: {location(target)}\r\n{reply.head}")
@@ -192,9 +194,8 @@ class ObjectWrites:
             key, context, wanted.asked, timeout_s, trace, wanted.session
         )
         # With a context the answer is never 404, which would claim that the key is absent.
-        if deleted.was_there or context is not None:
-            return DELETED
-        return with_stand_in_header(NOT_FOUND, deleted.is_from_stand_ins)
+        reply = DELETED if deleted.was_there or context is not None else NOT_FOUND
+        return with_stand_in_header(reply, deleted.is_from_stand_ins)
 
     async def _check_conditions(
         self,

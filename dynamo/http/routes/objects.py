@@ -59,7 +59,7 @@ _DELETED: Final[Answers] = {
     "204": answer(
         "A tombstone is stored, unless a warning says `foreign-context`.",
         None,
-        ("Vary", *OF_OBJECT),
+        ("Vary", PRIMARIES, *OF_OBJECT),
     ),
     "400": response_ref("BadDelete"),
     "404": response_ref("NotFound"),

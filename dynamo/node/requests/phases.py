@@ -77,6 +77,7 @@ class WriteAttempt(Struct, eq=False):
         is_local_copy_cached: its batch has just read the local copy, so a small copy is in the
             page cache.
         written: the encoded state with its dot; empty if the key did not exist and was not created.
+        is_forgotten: this node keeps nothing of that state, so no later write can include it.
     """
 
     route: Route | None = None
@@ -85,3 +86,4 @@ class WriteAttempt(Struct, eq=False):
     write_condition: bytes = b""
     is_local_copy_cached: bool = False
     written: bytes = b""
+    is_forgotten: bool = False

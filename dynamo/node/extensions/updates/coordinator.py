@@ -36,6 +36,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.coordinator import Coordinator
+from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.observers import Notable, Observers
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.forwarder import coordinators_before
@@ -67,7 +68,7 @@ class DeleteResult(NamedTuple):
 
     Attributes:
         was_there: False if no context was given and no value found.
-        is_from_stand_ins: no primary has answered the read before the delete.
+        is_from_stand_ins: no primary has answered the read before the delete, or stored it.
     """
 
     was_there: bool
@@ -269,18 +270,21 @@ class DataTypeCoordinator(Coordinator):
                 existed = content_of(values_of(state), self._time.now_ms()) is not None
         elif conflicts is Conflicts.SIBLINGS and self._view.level >= Feature.DATA_TYPES.level:
             seen = await self._put_steps.whole(encoded, context, write, deadline_s)
-        deleted = DeleteResult(existed, not (existed or has_primaries))
+
+        def result_of(request: AnyWriteRequest) -> DeleteResult:
+            return DeleteResult(existed, request.is_at_stand_ins_only or not has_primaries)
+
         update = Update((Delete(),), dict(seen) if seen else None)
         if wins:
-            await self.update(key, update, read, write, **terms())
-            return deleted
+            return await self.update(key, update, read, write, **terms()).with_result(result_of)
         is_typed |= key.bucket_type == REDIS_TYPE
         is_ordered = key[:2] in self._modes.ordered
         if seen and (is_ordered or (is_typed and keeps_resets(self._view, encoded, read, write))):
             try:
-                _, [result], _ = await self.update(key, update, read, write, **terms())
+                updating = self.update(key, update, read, write, **terms())
+                _, [result], _ = await updating
                 if result.refusal is None:
-                    return deleted
+                    return result_of(updating)
             except DynamoError as error:
                 # After a definite error, try a plain tombstone, which needs no read.
                 if not error.definite:
@@ -288,8 +292,8 @@ class DataTypeCoordinator(Coordinator):
         tombstone = Value(body=b"", content_type="", modified_at_ms=ctx.wall_ms(), deleted=True)
         if seen:
             tombstone = to_value(Version(seen), tombstone.modified_at_ms)
-        await self.put(key, tombstone, context, write, conflicts, **terms())
-        return deleted
+        putting = self.put(key, tombstone, context, write, conflicts, **terms())
+        return await putting.with_result(result_of)
 
     def _check_reachable(self, key: Key, quorum: WriteQuorum, trace: Trace | None) -> None:
         """Check that enough nodes can be reached for a write, if this node would coordinate it.

@@ -41,6 +41,7 @@ from dynamo.core.datatypes.versions import pack, unpacker
 from dynamo.core.features import Feature
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.siblings import EMPTY
 from dynamo.errors import (
     ChunksMissing,
     CodecError,
@@ -260,7 +261,13 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         return partial(self._updater.apply, request)
 
     def detached(self, request: AnyUpdateRequest, check: Callable[[bytes], None]) -> bytes:
-        return self._writer.versions.change_detached(request.encoded, self.change(request), check)
+        versions = self._writer.versions
+        known = versions.known(request.encoded)
+        # An ordered update builds only on what a majority has shown under its ballot. The chunks of
+        # a large collection may be missing here.
+        if request.attempt.read_condition or roots_in(known):
+            known = EMPTY
+        return versions.change_detached(request.encoded, known, self.change(request), check)
 
     def changed(self, request: AnyUpdateRequest) -> NextStep | FallbackReason:
         attempt, updated = request.attempt, request.attempt.updated

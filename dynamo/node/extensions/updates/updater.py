@@ -53,9 +53,15 @@ def quorums_for(
     """The quorums that an update needs, given those that its client has asked for."""
     if any(map(has_one_winner, update.operations)):
         read, write = _with_majorities(read, write)
-    if not read.notfound_ok:  # an update creates a missing key
-        read = replace(read, notfound_ok=True)
+    if read.sloppy or not read.notfound_ok:
+        read = _for_update(read)
     return read, write
+
+
+@lru_cache(maxsize=64)
+def _for_update(read: ReadQuorum) -> ReadQuorum:
+    """An update creates a missing key, and a sloppy one needs no primary that has its data."""
+    return replace(read, notfound_ok=True, counts_refilling=read.sloppy)
 
 
 @lru_cache(maxsize=64)

@@ -157,13 +157,13 @@ class UpdateWriter:
                 if not error.acks:  # no replica stored it, so later updates must not build on it
                     writer.versions.forget(request.encoded)
                 raise
-            was_definite = error.definite
+            attempt.is_forgotten = was_definite = error.definite
             await self.space.open_reserves(request.encoded)
             if self._ctx.loop.time() >= min(request.deadline_s, attempt.sends_until_s):
                 raise
         try:
             writer.start(request, writer.new_write(request, writer.route_of(request)), None)
-            await writer.until_met(request, is_taken_back=was_definite)
+            await writer.until_met(request)
         except DynamoError as error:
             error.definite &= was_definite
             raise

@@ -110,6 +110,7 @@ class Read:
         self._replies: Replies = {}
         self._copies = Copies()
         self._refilling_nodes: set[NodeId] = set()
+        self._counts_refilling = quorum.counts_refilling
         self._fetching_from: set[NodeId] = set()
         self._object_from: set[NodeId] = set()
         self._awaits_object = True
@@ -223,6 +224,8 @@ class Read:
         """Resolve `done` if the tally is decided, and repair primaries after the last answer."""
         if not self.done.done():
             verdict = self._tally.verdict
+            if verdict is QuorumVerdict.LOST and self._counts_refilling and self._refilling_nodes:
+                verdict = self._count_refilling_nodes()
             if verdict is QuorumVerdict.MET:
                 known = self._merged_state()
                 if known is not None:
@@ -234,6 +237,14 @@ class Read:
                 self._give_up()
         if self._repairs and self._copies.differ and self._tally.settled:
             self._repair_primaries()
+
+    def _count_refilling_nodes(self) -> QuorumVerdict:
+        """The verdict if they stand in. They come last, so it waits for all other nodes."""
+        if not self._tally.settled:
+            return QuorumVerdict.PENDING
+        for node in self._refilling_nodes & self._copies.clocks.keys():
+            self._tally.count_as_stand_in(node, has_key=self._copies.clocks[node] != MISSING)
+        return self._tally.verdict
 
     def _give_up(self) -> None:
         if self._tally.only_not_found:

@@ -1,13 +1,14 @@
 """Versions of detached writes: writes coordinated by a node that holds no copy of the key.
 
-They happen while no primary can be reached. The coordinator has no state to continue from, so it
-uses a new actor for each key. It keeps the state written so far in memory, because the next dot of
-an actor must come from a state that has seen all its earlier dots (`core/siblings.py`). Without
-this memory, each such write would add an entry to the clock of the key.
+They happen while no primary can be reached. A dot declares the earlier dots of its actor gone,
+unless its state has their values (`core/siblings.py`). So there are two kinds of actors:
 
-The memory is dropped as soon as a node returns. From then on the values may be replaced by writes
-that this node does not see, and sending them again would bring them back. The next detached write
-of the key uses another actor, which is always safe.
+* A write that replaces all values of its key may as well replace this node's earlier ones. All such
+  writes of a process share one actor, and need no memory.
+* Any other write uses an actor that is new for its key, and its state is kept in memory for the
+  next write to start from. That memory is dropped as soon as a node returns. From then on the
+  values may be replaced and collected unseen, and sending them again would bring them back. So each
+  outage adds an entry to the key's clock.
 """
 
 from collections import OrderedDict
@@ -17,6 +18,7 @@ from typing import NamedTuple
 from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Siblings
+from dynamo.storage.objects import MakeState
 
 BYTES_MAX = 16 * 2**20
 
@@ -29,14 +31,12 @@ class _DetachedWrites(NamedTuple):
 
     Attributes:
         actor: the actor of their dots.
-        state: encoded; without the values if the next write replaces them anyway.
-        has_values: whether `state` includes the values.
+        state: encoded.
         is_sent_again: a write that changed nothing has sent this state too.
     """
 
     actor: Actor
     state: bytes
-    has_values: bool
     is_sent_again: bool = False
 
 
@@ -48,6 +48,8 @@ class DetachedActors:
 
     def __init__(self, draw_actor: Callable[[], Actor], *, bytes_max: int = BYTES_MAX) -> None:
         self._draw_actor = draw_actor
+        self._replacing_actor = Actor(b"")
+        self._replacing_count = 0
         self._bytes_max = bytes_max
         self._bytes = 0
         self._writes: OrderedDict[bytes, _DetachedWrites] = OrderedDict()
@@ -55,31 +57,23 @@ class DetachedActors:
     def __len__(self) -> int:
         return len(self._writes)
 
-    def write(
-        self, key: bytes, make_state: Callable[[Siblings, Actor], Siblings], *, replaces_all: bool
-    ) -> Siblings:
-        """Add a write that this node coordinates without a copy of its key (a *detached* write).
+    def replace(self, key: bytes, make_state: MakeState) -> Siblings:
+        """Make a write that replaces all values of an encoded key. Returns the state to send."""
+        self._replacing_actor = self._replacing_actor or self._draw_actor()
+        self._replacing_count += 1
+        earlier = decode_siblings(self._writes[key].state if key in self._writes else b"")
+        after = make_state(earlier, self._replacing_actor, self._replacing_count - 1)
+        self.forget(key)
+        return after
 
-        Args:
-            key: encoded.
-            make_state: makes the new state from the old one and the actor to use.
-            replaces_all: the write replaces all earlier detached writes of the key. The values are
-                not kept in memory then, because the next write will replace them too.
-
-        Returns:
-            The state to send to the other nodes.
-        """
-        before = self._writes.get(key)
-        if before is None or not (replaces_all or before.has_values):
-            # Use a new actor. The old actor's values were not kept in memory, and its next dot
-            # would mark them as replaced.
-            before = _DetachedWrites(self._draw_actor(), b"", True)
+    def write(self, key: bytes, make_state: MakeState) -> Siblings:
+        """The same for a write that keeps concurrent values."""
+        before = self._writes.get(key) or _DetachedWrites(self._draw_actor(), b"")
         state, actor = decode_siblings(before.state), before.actor
-        after = make_state(state, actor)
+        after = make_state(state, actor, 0)
         is_sent_again = after.entries.get(actor) == state.entries.get(actor)
         self.forget(key)
-        kept = after.supersede(after.seen()) if replaces_all else after
-        detached = _DetachedWrites(actor, encode_siblings(kept), not replaces_all, is_sent_again)
+        detached = _DetachedWrites(actor, encode_siblings(after), is_sent_again)
         self._writes[key] = detached
         self._bytes += _size(key, detached)
         while self._bytes > self._bytes_max:
@@ -97,9 +91,7 @@ class DetachedActors:
             False if a node may have stored it, because other detached writes of the key followed.
         """
         detached = self._writes.get(key)
-        if detached is None or detached.is_sent_again:
-            return False
-        if detached.has_values and detached.state != state:
+        if detached is None or detached.is_sent_again or detached.state != state:
             return False
         self.forget(key)
         return True

@@ -110,9 +110,8 @@ class WriteForwarder:
                 await self._senders.epochs.catch_up(route, request.deadline_s)
             except OutOfSpace:
                 raise
-            except QuorumError as error:
-                # this node may reach more replicas
-                if error.definite and route.is_coordinator(ctx.me):
+            except (Overloaded, QuorumError) as error:
+                if error.definite and self._may_do_better(request, route, error):
                     return False
                 raise
             else:
@@ -121,6 +120,15 @@ class WriteForwarder:
             route = self._view.route(request.encoded, request.write.n, sloppy=request.write.sloppy)
             if route.is_coordinator(ctx.me) and not request.needs_first_primary:
                 return False
+
+    def _may_do_better(self, request: AnyWriteRequest, route: Route, refusal: DynamoError) -> bool:
+        """Whether this node should coordinate a write that the primaries before it have refused."""
+        is_primary, quorum = route.is_coordinator(self._ctx.me), request.write
+        if isinstance(refusal, QuorumError):  # this node may reach more replicas
+            return is_primary or quorum.sloppy
+        stand_ins = self._view.reachable.intersection(route.preference.stand_ins)
+        has_others = is_primary or (len(stand_ins) >= quorum.needed and not quorum.pw)
+        return quorum.sloppy and request.steps.may_skip_overloaded(request) and has_others
 
     async def forward_to_any(
         self, request: AnyWriteRequest, nodes: list[NodeId], epoch: int
@@ -131,8 +139,8 @@ class WriteForwarder:
 
         Raises:
             PlacementPassed: the key has other primaries by now; nothing was stored.
-            Overloaded: two primaries have too much to do. No more are asked, because that would
-                load all of them; or there are no others. Definite: the write was not tried.
+            Overloaded: the primaries have too much to do. A strict write is offered to only two,
+                since its quorum needs one of them anyway. Definite: the write was not tried.
             QuorumError: every primary that can be reached reaches too few replicas.
             DynamoError: the write failed at the primary, or its outcome is unknown.
         """
@@ -143,7 +151,8 @@ class WriteForwarder:
                 if await self.forward_to(request, node, epoch):
                     return True
             except Overloaded as error:
-                if overloaded is not None or not request.steps.may_skip_overloaded(request):
+                is_hopeless = overloaded is not None and not request.write.sloppy
+                if is_hopeless or not request.steps.may_skip_overloaded(request):
                     raise
                 overloaded = error
             except QuorumError as error:

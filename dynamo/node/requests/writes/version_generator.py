@@ -1,12 +1,12 @@
 """Makes the new state of a key for each write that this node coordinates.
 
-Usually the new state continues from the node's own copy of the key. A detached write
-(`detached_actors.py`) continues from no copy. It is for nodes that hold none, and for a while after
-the own copy failed to store something: a dot that follows a state that may be lost needs a new
-actor (`core/actors.py`), and while a disk is full, each write would add a clock entry that stays
-forever.
+Usually the new state continues from the node's own copy of the key, and is stored there. A detached
+write (`detached_actors.py`) continues from all that the node knows of the key, and is only sent. It
+is for nodes that hold no copy, or whose disk hangs, and for a while after the own copy failed to
+store something: a dot that follows a state that may be lost needs a new actor (`core/actors.py`),
+and while a disk is full, each write would add a clock entry that stays forever.
 
-In both cases the limits for siblings are checked. What the write replaces follows from the bucket's
+`state_after` makes the state in both cases. What the write replaces follows from the bucket's
 policy and everything that this node holds of the key: its own copy and its hints.
 """
 
@@ -25,7 +25,7 @@ from dynamo.core.ids import Actor, decode_key
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Siblings, join_contexts
 from dynamo.core.touches import is_touch, state_after_touch
-from dynamo.errors import BadRequest, NotReady, StorageError
+from dynamo.errors import BadRequest, NotReady, Overloaded, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.requests.writes.detached_actors import DetachedActors
@@ -65,6 +65,11 @@ class Store(Struct):
     context: Context
     conflicts: Conflicts
 
+    @property
+    def replaces_all(self) -> bool:
+        """Whether it also replaces every other value that its coordinator holds."""
+        return self.conflicts is not Conflicts.SIBLINGS
+
 
 class VersionGenerator:
     """Computes the new state of a key for each write that this node coordinates.
@@ -72,6 +77,7 @@ class VersionGenerator:
     Attributes:
         on_detached: called with the encoded key of each write made without a local copy of the key
             (a *detached* write).
+        known: the merge of this node's copy of an encoded key and its hints for it.
     """
 
     def __init__(
@@ -96,7 +102,9 @@ class VersionGenerator:
         self._detached_actors = DetachedActors(self._objects.minter.draw)
         self._clock_s = ctx.clock_s
         self._cluster_ms = time.sure_ms
-        self._known = stores.known
+        self._engine = stores.engine
+        self._commit_s_max = ctx.config.replica_timeout_s
+        self.known = stores.known
         self._is_hinted = stores.hints.has_hint
         self._settled_ms = settled_ms
         self._siblings_max = ctx.config.siblings_max
@@ -127,7 +135,7 @@ class VersionGenerator:
         elif self._is_hinted(put.key):
             # A hint may be ahead of the local copy, if the copy was damaged or this node was a
             # stand-in.
-            value, context = apply_policy(self._known(put.key), value, context, put.conflicts)
+            value, context = apply_policy(self.known(put.key), value, context, put.conflicts)
         after = state_after_write(state, actor, minted_count, value, context, put.conflicts)
         self._check_size(put, state, after)
         return after
@@ -141,8 +149,8 @@ class VersionGenerator:
         cannot be written now; `on_stored` is not called then.
 
         Raises:
-            Overloaded: too many writes wait for the disk. No key has changed then. The same holds
-                if a `MakeState` raises.
+            Overloaded: too many writes wait for a disk that works. No key has changed then. The
+                same holds if a `MakeState` raises.
         """
         if self._is_paused_for_space and not self._objects.space.is_low:
             self._is_paused_for_space, self._paused_until_s = False, -math.inf
@@ -163,6 +171,10 @@ class VersionGenerator:
         except StorageError as error:
             log.error("own copy cannot be read", extra={"reason": str(error)})
             return []
+        except Overloaded:
+            if self._engine.commit_delay_s < self._commit_s_max:
+                raise
+            return []
         if self._detached_actors:
             for key, _ in writes[: len(states)]:
                 self._detached_actors.forget(key)
@@ -171,7 +183,7 @@ class VersionGenerator:
     def detached(self, put: Store, check: Callable[[bytes], None]) -> bytes:
         """Version a write without using a local copy of its key (a *detached* write).
 
-        Returns the encoded state, which includes the key's earlier detached writes.
+        Returns the encoded state, which includes all that this node knows of the key.
 
         Args:
             put: the write.
@@ -184,41 +196,36 @@ class VersionGenerator:
         """
         if is_touch(put.value):
             raise NotReady("a touch needs a primary that holds the key's newest value")
-        known = self._known(put.key)
-        value, context = apply_policy(known, put.value, put.context, put.conflicts)
-
-        def make_state(state: Siblings, actor: Actor, minted_count: int) -> Siblings:
-            after = state.write(actor, value, context, minted_count)
-            self._check_size(put, known, known.merge(after))
-            return after
-
-        replaces_all = put.conflicts is not Conflicts.SIBLINGS
-        return self.change_detached(put.key, make_state, check, replaces_all=replaces_all)
+        make_state, replaces_all = partial(self.state_after, put), put.replaces_all
+        known = self.known(put.key)
+        return self.change_detached(put.key, known, make_state, check, replaces_all=replaces_all)
 
     def change_detached(
         self,
         key: bytes,
+        known: Siblings,
         make_state: MakeState,
         check: Callable[[bytes], None],
         *,
         replaces_all: bool = False,
     ) -> bytes:
-        """As `detached`, for any change of the state of an encoded key.
+        """As `detached`, for any change of the `known` state of an encoded key.
 
-        Unless it `replaces_all`, its values stay in memory for the next change to start from.
+        Unless it `replaces_all`, its result stays in memory for the next change to start from.
         """
         for listener in self.on_detached:
             listener(key)
         encoded = b""
 
-        def checked(state: Siblings, actor: Actor) -> Siblings:
+        def checked(earlier: Siblings, actor: Actor, minted_count: int) -> Siblings:
             nonlocal encoded
-            after = make_state(state, actor, 0)
+            after = make_state(known.merge(earlier), actor, minted_count)
             if encoded := encode_siblings(after):
                 check(encoded)
             return after
 
-        self._detached_actors.write(key, checked, replaces_all=replaces_all)
+        actors = self._detached_actors
+        (actors.replace if replaces_all else actors.write)(key, checked)
         return encoded
 
     def take_back(self, key: bytes, state: bytes) -> bool:

@@ -11,13 +11,14 @@ it is kept only once a quorum has stored the write.
 Example: the primaries are A, B and C, and W = 2. A and B store the write, and the client gets its
 answer. Then C times out. The stand-in D is sent the write, and keeps it as a hint for C.
 
-An overloaded primary is not replaced. A stand-in would have to store the write and later hand it
-over, which is additional work while there is too much already. The coordinator keeps the hint, as
-its disk has the state anyway. The price is that this replica is missing from W, so clients get an
-error about the overload. Nor is a primary replaced that refuses because its placement epoch
-differs: reads still reach that primary, so they would not ask its stand-in.
+An overloaded node is replaced only if the quorum would be lost otherwise. A stand-in has to store
+the write and later hand it over, which is additional work while there is too much already. A
+primary that refuses because its placement epoch differs is never replaced: reads still reach that
+primary, so they would not ask its stand-in. This node's own disk gets a stand-in when it has taken
+as long as a peer may, and still counts if it answers later.
 
-A node that refuses for a temporary reason is asked again (`WriteHooks`).
+A node that refuses for a temporary reason is asked again: a stand-in after a burst of writes, and
+others as `WriteHooks` say.
 
 If this node is a stand-in itself and has no free space for the hint, the next stand-in takes its
 place before anything is sent. If there is none and the other nodes are too few, the write is
@@ -64,6 +65,9 @@ encoded state."""
 ASKED_AGAIN_MAX = 4
 
 _CATCH_UP_POLL_S = 0.02
+
+_QUEUE_PAUSE_S = 0.05
+_QUEUE_RETRIES_MAX = 2
 
 _HINTS_FULL = "no free space for hints on {}: start the missing nodes, or raise hints_bytes_max"
 
@@ -154,6 +158,7 @@ class Write:
         self._error_if_quorum_lost: RequestError | None = None
         self._has_placement_changed = False
         self._no_space_retries = 0
+        self._overloads: dict[NodeId, int] = {}
         self._primaries_to_hint: tuple[NodeId, ...] = ()
         self.route = route
         # Each node that was asked, with the primary that it stands in for, if any.
@@ -165,6 +170,17 @@ class Write:
     def acks(self) -> int:
         """Number of nodes that have stored the write."""
         return len(self._tally.good)
+
+    @property
+    def is_at_stand_ins_only(self) -> bool:
+        """Whether no primary has made the write, and none has stored it so far."""
+        took_part = {self._ctx.me, *self._tally.good}
+        return took_part.isdisjoint(self._preference.primaries)
+
+    @property
+    def age_s(self) -> float:
+        """The time since it was sent."""
+        return self._ctx.stopwatch_s() - self._began_s
 
     @property
     def is_stored_nowhere(self) -> bool:
@@ -255,6 +271,10 @@ class Write:
             self._is_definite &= reply.definite
             self._ask(node, stands_in_for or NodeId(""))
             return
+        if stands_in_for and type(reply) is Overloaded and self._may_wait_for_queue(node):
+            self._overloads[node] = self._overloads.get(node, 0) + 1
+            self._ctx.loop.call_later(_QUEUE_PAUSE_S, self._ask, node, stands_in_for)
+            return
         if isinstance(reply, DynamoError) and self._waits_for_catch_up(node, reply):
             return
         tally = self._tally
@@ -270,6 +290,7 @@ class Write:
             self._begin_anew(node)
             return
         else:
+            tally.failed(node)
             self._is_definite &= reply.definite
             if type(reply) is NoRoom:
                 self._hooks.on_full(node)
@@ -279,7 +300,6 @@ class Write:
                 if error := self._hooks.on_refused(self._key, self._condition, reply):
                     self._error_if_quorum_lost = error
                 self._cover_failure(place, node, reply)
-            tally.failed(node)
         if self._primaries_to_hint and tally.verdict is QuorumVerdict.MET:
             self._keep_collection_hints()
         self._conclude()
@@ -330,6 +350,14 @@ class Write:
             and self._hooks.frees_space(self._key)
         )
 
+    def _may_wait_for_queue(self, stand_in: NodeId) -> bool:
+        """Whether to ask an overloaded stand-in again. Hints get only half of its disk's queue."""
+        return (
+            self._overloads.get(stand_in, 0) < _QUEUE_RETRIES_MAX
+            and self._ctx.loop.time() + _QUEUE_PAUSE_S <= self._replaces_until_s
+            and not self.done.done()
+        )
+
     def _begin_anew(self, node: NodeId) -> None:
         """Handle a refusal because the key's replicas have changed: the write is sent again."""
         if self.done.done():
@@ -368,14 +396,23 @@ class Write:
         """After `failed` failed, send the write to a stand-in for `primary` or keep a hint here."""
         if self._ctx.loop.time() > self._replaces_until_s:
             return
-        replaced = not isinstance(error, Overloaded | PlacementAhead) and self._ask_stand_in(
-            primary, failed
-        )
+        if isinstance(error, Overloaded):
+            may_replace = self._tally.verdict is QuorumVerdict.LOST and not self.done.done()
+        else:
+            may_replace = not isinstance(error, PlacementAhead)
+        replaced = may_replace and self._ask_stand_in(primary, failed)
         # If this node failed as a stand-in for a large collection, it can still keep a hint,
         # because such a hint needs no chunks.
         me = self._ctx.me
         if not replaced and (failed != me or (primary != me and self._hooks.is_head(self._state))):
             self._keep_hint(primary)
+
+    def on_own_disk_late(self) -> None:
+        """Ask a stand-in beside this node, if its own answer is still missing."""
+        me = self._ctx.me
+        is_awaited = me in self._waiting and me not in self._replies and not self.done.done()
+        if is_awaited and self._ctx.loop.time() <= self._replaces_until_s:
+            self._ask_stand_in(self._waiting[me] or me, me)
 
     def _ask_stand_in(self, primary: NodeId, failed: NodeId) -> bool:
         """Send the write to the next stand-in for `primary`. Returns False if there is none."""

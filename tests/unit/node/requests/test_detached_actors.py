@@ -23,10 +23,10 @@ class _Detached:
         self._detached.forget(key)
 
     def write(self, key: bytes, value: bytes, context: Context) -> Siblings:
-        def update(state: Siblings, actor: Actor) -> Siblings:
-            return state.write(actor, value, context, 0)
+        def update(state: Siblings, actor: Actor, minted_count: int) -> Siblings:
+            return state.write(actor, value, context, minted_count)
 
-        return self._detached.write(key, update, replaces_all=False)
+        return self._detached.write(key, update)
 
 
 def test_hot_key_keeps_one_actor_however_often_it_is_written() -> None:

@@ -47,6 +47,7 @@ class _Node:
             SimpleNamespace(
                 objects=ObjectStore(self.engine, lambda key: 0, rng),
                 hints=HintStore(self.engine, lambda key: 0),
+                engine=self.engine,
                 known=lambda _key: self.others,
             ),
         )
@@ -183,6 +184,25 @@ async def test_blind_writes_without_a_copy_do_not_pile_up_where_one_value_is_sho
     assert decode_value(value).body[:1] == b"3"
 
 
+@pytest.mark.parametrize("conflicts", ONE_VALUE)
+async def test_outages_add_nothing_to_the_clock_where_one_value_is_shown(conflicts):
+    node, at_primaries = _Node(), EMPTY
+    for number in range(20):
+        state = node.write_detached(_new(b"%d" % number, conflicts=conflicts))
+        at_primaries = at_primaries.merge(decode_siblings(state))
+        node.versions.on_return()
+    assert len(at_primaries.seen()) == 1
+    assert [decode_value(value).body for _, value in at_primaries.dots()] == [b"19"]
+
+
+async def test_a_detached_write_starts_from_what_other_coordinators_have_sent():
+    node = _Node()
+    keep_hint(node, _new(b"deleted"))
+    node.others = node.others.write(bytes(8), _new(b"theirs").value, node.others.context(), 0)
+    after = decode_siblings(node.write_detached(_new(b"new")))
+    assert {decode_value(value).body for _, value in after.dots()} == {b"theirs", b"new"}
+
+
 async def test_no_detached_write_is_lost_when_the_policy_changes():
     node = _Node()
     keep_hint(node, _new(b"one", conflicts=Conflicts.LATEST))
@@ -227,8 +247,8 @@ async def test_a_refused_detached_write_is_not_kept():
 @pytest.mark.parametrize("conflicts", [Conflicts.SIBLINGS, *ONE_VALUE])
 async def test_a_write_that_was_taken_back_is_not_part_of_the_next(conflicts):
     node = _Node()
-    state = node.write_detached(_new(b"refused", conflicts=conflicts))
-    assert node.versions.take_back(KEY, state)
+    state = node.write_detached(refused := _new(b"refused", conflicts=conflicts))
+    assert refused.replaces_all or node.versions.take_back(KEY, state)
     after = node.write_detached(_new(b"next"))
     assert [decode_value(value).body for _, value in decode_siblings(after).dots()] == [b"next"]
 

@@ -286,7 +286,7 @@ async def test_a_bad_request_gets_no_stand_in_and_is_definite_if_all_refuse(othe
 
 
 @pytest.mark.parametrize("reply", [OVERLOADED, Overloaded("the connection is full")])
-async def test_an_overloaded_primary_is_not_replaced_but_gets_a_hint(
+async def test_an_overloaded_primary_is_replaced_only_if_the_quorum_needs_that(
     reply: DynamoError,
 ) -> None:
     replicas = Replicas()
@@ -296,8 +296,46 @@ async def test_an_overloaded_primary_is_not_replaced_but_gets_a_hint(
     assert replicas.names() == [N1, N3, ME]
     assert replicas.request_to(ME) == hint_for(N2)
     replicas.answer(N3, reply)
-    with quorum_error("W", got=0, needed=2):
-        await write.done
+    assert replicas.request_to(N4) == hint_for(N3)
+    replicas.answer(N1, Done())
+    replicas.answer(N4, Done())
+    await write.done
+
+
+async def test_an_overloaded_stand_in_is_asked_again_before_the_write_fails() -> None:
+    replicas = Replicas()
+    write = _write(replicas, (Slot(N1), Slot(N4, N2)), me=N1, w=2)
+    write.start(b"state", stored_by=N1)
+    write.on_reply(N1, Done())
+    for reply in (OVERLOADED, OVERLOADED, Done()):
+        replicas.answer(N4, reply)
+        await asyncio.sleep(0.1)
+    await write.done
+
+
+async def test_a_late_own_disk_gets_a_stand_in_and_still_counts() -> None:
+    replicas = Replicas()
+    write = _write(replicas, stand_ins=(N4,), me=N1, w=2)
+    write.start(b"state", stored_by=N1)
+    write.on_own_disk_late()
+    assert replicas.request_to(N4) == hint_for(N1)
+    replicas.answer(N2, Done())
+    write.on_reply(N1, Done())
+    await write.done
+
+
+@pytest.mark.parametrize(
+    ("me", "storing", "is_alone"),
+    [(N4, (N4, N5), True), (N4, (N4, N3), False), (N3, (N4, N5), False)],
+)
+async def test_a_write_knows_whether_a_primary_took_part(me, storing, is_alone) -> None:
+    replicas = Replicas()
+    write = _write(replicas, (Slot(N4, N1), Slot(N5, N2), Slot(N3)), me=me, w=2)
+    write.start(b"state", stored_by=None)
+    for node in storing:
+        replicas.answer(node, Done())
+    await write.done
+    assert write.is_at_stand_ins_only == is_alone
 
 
 async def test_no_node_is_replaced_after_the_limit() -> None:
