@@ -13,6 +13,8 @@ What a seed draws is in `plans`, what then happens and is judged in `trial`.
 
 With --regions, a seed draws several clusters that are linked (`regions/trial.py`). Every second of
 those seeds, and every fourth of the others, draws a world of long outages instead (`outages/`).
+Without --regions, every eighth seed from 1000 on draws a world in which one of the store's guards
+fires on many nodes (`guards/`); with `--only guards`, every seed does.
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`).
@@ -28,6 +30,8 @@ from dataclasses import dataclass, field, replace
 
 from tests.search import GARBAGE_OBJECTS_MIN
 from tests.simulation.features.table import FEATURES
+from tests.simulation.guards import trial as of_guards
+from tests.simulation.guards.plans import draw as draw_guards
 from tests.simulation.ordering import trial as of_ordering
 from tests.simulation.ordering.plans import draw as draw_ordering
 from tests.simulation.outages import trial as of_outages
@@ -35,10 +39,10 @@ from tests.simulation.outages.plans import draw as draw_outages
 from tests.simulation.regions import trial as of_regions
 from tests.simulation.support import trial as of_cluster
 from tests.simulation.support.chunks import chunks_of_seed
-from tests.simulation.support.plans import draw, draw_for
+from tests.simulation.support.plans import NAMED_SEEDS, draw, draw_for
 from tests.simulation.support.trial import Result
 
-ORDER = "order"
+ORDER, GUARDS = "order", "guards"
 
 
 def run(
@@ -65,9 +69,16 @@ def has_outages(seed: int, *, regions: bool = False) -> bool:
     return seed % 2 == 1 if regions else seed % 4 == 3
 
 
+def has_guards(seed: int, *, regions: bool = False) -> bool:
+    """Whether a seed stands for a world in which a guard fires on many nodes."""
+    return not regions and seed >= NAMED_SEEDS and seed % 8 == 6
+
+
 def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Result:
     if only == ORDER:
         return of_ordering.follow(seed, draw_ordering(seed), keep_all=keep_all)
+    if only == GUARDS or (not only and has_guards(seed, regions=regions)):
+        return of_guards.follow(seed, draw_guards(seed), keep_all=keep_all)
     if only:
         return of_cluster.follow(seed, draw_for(seed, FEATURES[only]), keep_all=keep_all)
     if has_outages(seed, regions=regions):
@@ -155,7 +166,7 @@ def main() -> None:
     parser.add_argument("--trace", action="store_true", help="print traces too")
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
     parser.add_argument(
-        "--only", choices=[ORDER, *FEATURES], help="the clients of this feature alone"
+        "--only", choices=[ORDER, GUARDS, *FEATURES], help="the clients of this feature alone"
     )
     asked = parser.parse_args()
     gc.set_threshold(GARBAGE_OBJECTS_MIN)

@@ -16,7 +16,7 @@ from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE
 from tests.simulation.support.service import DEGRADED, HEALTHY
 from tests.simulation.support.sickness import SICKNESS
 from tests.simulation.support.trial import Result
-from tests.simulation.swarm import Campaign, has_outages, run
+from tests.simulation.swarm import Campaign, has_guards, has_outages, run
 
 pytestmark = pytest.mark.simulation
 
@@ -81,7 +81,7 @@ def next_with_a_chance(after: int, wanted: set[str]) -> int:
     kinds = {name.removeprefix("trouble ") for name in wanted if name.startswith("trouble ")}
     kinds |= {"sliding"} if "sliding increments" in wanted else set()
     for seed in range(after + 1, after + 1000):
-        if has_outages(seed):
+        if has_outages(seed) or has_guards(seed):
             continue
         plan = draw(seed)
         if not kinds or kinds.intersection((*plan.troubles.kinds, *plan.commands.styles)):

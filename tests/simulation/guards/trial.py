@@ -1,0 +1,87 @@
+"""One world of guards: what happens if a rule by which a node protects itself fires on many nodes.
+
+Its clients use the ports of the nodes, and know only what the manual promises (`clients.py`).
+"""
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+
+from chaos.simulation.application import application
+from chaos.simulation.front_ends import serve_clients
+from chaos.simulation.links import Weather
+from chaos.simulation.world import Options, until
+from dynamo.api.databases import DATABASES
+from dynamo.config import ClusterConfig
+from dynamo.core.cluster.lag import PROBATION_S_MAX
+from tests.simulation.guards.clients import CLIENTS, SLOPPY_DATABASE, TYPES
+from tests.simulation.guards.triggers import Triggers
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.service import SETTLED_S
+from tests.simulation.support.trial import BAD_DISK_ERRORS, Result
+
+QUEUED_BYTES_MAX = 2**18
+"""The queue of a disk that hangs is full within seconds."""
+
+OPTIONS = Options(
+    partitions=16,
+    weather=Weather(spike_share=0),
+    cluster=ClusterConfig(bucket_types=TYPES),
+    settings=replace(
+        Options().settings,
+        queued_bytes_max=QUEUED_BYTES_MAX,
+        object_bytes_max=QUEUED_BYTES_MAX,
+        siblings_bytes_max=QUEUED_BYTES_MAX,
+    ),
+)
+
+
+def follow(seed, plan, *, keep_all=False):
+    """Run the world of a plan, as `support.trial.follow`."""
+    options = replace(OPTIONS, nodes=plan.nodes, seeds=plan.nodes, keep_all=keep_all)
+    return in_world(seed, options, lambda world: _run(world, plan), excused=BAD_DISK_ERRORS)
+
+
+async def _run(world, plan):
+    world.trace.note(str(plan))
+    await _build(world, plan)
+    triggers = Triggers(world, plan)
+    clients = [kind(world, plan, triggers) for kind in CLIENTS]
+    with application(world):
+        for client in clients:
+            await client.prepare()
+        faults = asyncio.create_task(triggers.run())
+        await asyncio.gather(faults, *(client.run(faults.done) for client in clients))
+        await world.calm()
+        await until(lambda: _is_repaired(world), within_s=PROBATION_S_MAX + 60, every_s=1)
+        await asyncio.sleep(SETTLED_S)
+        for client in clients:
+            await client.judge()
+    return Result(
+        violations=[violation for client in clients for violation in client.violations],
+        digest=world.trace.digest(),
+        trace=str(world.trace),
+        seen=sum((client.counts for client in clients), Counter([f"trigger {plan.trigger}"])),
+        troubles=len(plan.victims),
+        callbacks=world.loop.callbacks,
+        virtual_s=world.loop.time(),
+    )
+
+
+async def _build(world, plan):
+    serve_clients(world)
+    await world.start_all()
+    for _ in range(plan.gateways):
+        await world.start(world.add_machine(weight=0))
+    await world.all_well()
+    database, sloppy = DATABASES[SLOPPY_DATABASE], {"sloppy_quorum": True}
+    await world.call("n1", lambda node: node.bucket_properties.change(database, sloppy))
+    await asyncio.sleep(SETTLED_S)
+
+
+def _is_repaired(world):
+    """Whether no hint waits, no refill goes on, and no probation either."""
+    return not any(
+        node.stores.hints.hints_held or node.stores.refill.nodes_left or node.view.lagging
+        for node in world.running()
+    )
