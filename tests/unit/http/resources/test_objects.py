@@ -427,7 +427,7 @@ async def test_an_answer_that_rests_on_stand_ins_alone_tells_so(node, talk, prim
         assert said == (None if primaries else "0"), (method, path, headers)
 
 
-async def test_an_answer_that_rests_on_no_read_tells_nothing_of_primaries(node, talk):
+async def test_writes_that_reach_no_primary_say_so_and_refusals_do_not(node, talk):
     add_members(node, n2=tuple(range(7)))
     told = [
         await talk.put(K),
@@ -438,7 +438,8 @@ async def test_an_answer_that_rests_on_no_read_tells_nothing_of_primaries(node, 
         await talk.ask("DELETE", K),
     ]
     assert [answer.status for answer in told] == [204, 200, 200, 404, 400, 204]
-    assert not any("x-dynamo-primaries" in answer.headers for answer in told)
+    primaries = [answer.headers.get("x-dynamo-primaries") for answer in told]
+    assert primaries == ["0", "0", None, None, None, "0"]
 
 
 # -- conditions ----------------------------------------------------------------------------------

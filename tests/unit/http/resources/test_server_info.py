@@ -106,12 +106,17 @@ async def test_a_node_without_its_peers_is_ready_but_not_for_quorums():
             node.view.reachable.discard("n2")
 
 
-async def test_the_check_of_quorums_includes_the_rest_of_readiness(node, talk):
+async def test_the_check_of_quorums_needs_a_node_that_serves_but_no_refill_if_it_is_the_best(
+    node, talk
+):
     assert (await talk.get("/ready?quorum=http")).status == 200
     assert "redis_port" in (await talk.get("/ready?quorum=redis")).text
     add_members(node, n2=(0,))
     node.stores.refill.disk_was_lost()
-    assert "refilled" in (await talk.get("/ready?quorum=http")).text
+    assert "refilled" in (await talk.get("/ready")).text
+    assert (await talk.get("/ready?quorum=http")).status == 200
+    node.is_withdrawn = True
+    assert "stopping" in (await talk.get("/ready?quorum=http")).text
 
 
 async def test_the_quorum_of_an_unknown_protocol_is_refused(talk):

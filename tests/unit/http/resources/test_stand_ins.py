@@ -53,6 +53,22 @@ async def test_a_stream_says_so_at_its_end(talk):
     assert json.loads(told.body) == {"keys": [], "primaries": 0}
 
 
+async def test_a_bulk_write_says_so_for_each_key(talk):
+    told = await talk.ask(
+        "POST", "/buckets/b/bulk/put", JSON, b'{"keys":[{"key":"k","value":"x"}]}'
+    )
+    assert [one["primaries"] for one in json.loads(told.body)["results"]] == [0]
+
+
+async def test_a_delete_that_may_have_missed_an_older_value_warns(client):
+    bucket = client.bucket("b", codec=TEXT)
+    await bucket.put_many({"k": "x", "l": "x"})
+    with pytest.warns(StandInWarning, match="older value"):
+        assert await bucket.delete("k")
+    with pytest.warns(StandInWarning, match="older value"):
+        assert await bucket.delete_many(["l"]) == [True]
+
+
 async def test_nothing_is_written_that_could_hide_a_value(client):
     bucket = client.bucket("b", codec=TEXT)
     for write in (bucket.update("k", pytest.fail), bucket.put("k", "x", if_none_match=True)):
