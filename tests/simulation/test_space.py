@@ -12,6 +12,8 @@ from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Add, Update
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
@@ -285,20 +287,36 @@ def test_an_extension_that_was_acknowledged_out_of_reach_keeps_the_key(bucket_ty
         assert await shown(world, "n3", key(bucket_type), r=3) == [BODY]
 
 
-@pytest.mark.parametrize("is_stand_in_absent", [True, False])
-def test_an_extension_at_one_primary_and_a_stand_in_keeps_the_key(is_stand_in_absent):
-    @story(replace(NO_REPAIR, nodes=4))
+@pytest.mark.parametrize(("nodes", "is_stand_in_absent"), [(4, True), (4, False), (8, False)])
+def test_an_extension_at_one_primary_and_a_stand_in_keeps_the_key(nodes, is_stand_in_absent):
+    @story(replace(NO_REPAIR, nodes=nodes))
     async def _(world):
-        absent, *short = primaries(world.node("n1"), key("plain"))
-        [stand_in] = {*world.names} - {absent, *short}
+        preference = world.node("n1").view.preference_list(encode_key(key("plain")), 3)
+        (absent, *short), (*others, stand_in) = preference.primaries, preference.stand_ins
         await put(world, absent, key("plain"), ttl_s=8, w=3)
-        split(world, short, [absent, stand_in] if is_stand_in_absent else [absent])
+        split(world, short + others, [absent, stand_in] if is_stand_in_absent else [absent])
         await asyncio.sleep(1)
         assert await touch(world, absent, key("plain"), ttl_s=1000)
         fill(world, *short)
         await asyncio.sleep(15)
         await world.calm()
         assert await shown(world, absent, key("plain"), r=3) == [BODY]
+
+
+def test_an_extension_that_only_stand_ins_have_stored_keeps_the_key():
+    @story(replace(THREE, nodes=5))
+    async def _(world):
+        async def add(item, ttl_s, w):
+            update, asked = Update((Add(Kind.SET, (item,)),)), RequestOptions(ttl_s=ttl_s, w=w)
+            await world.ask(
+                "n1", lambda api: api.datatypes.change(key("carts"), update, asked, 5.0)
+            )
+
+        await add(BODY, 5, w=3)
+        fill(world, *primaries(world.node("n1"), key("carts")))
+        await add(TEXT[::-1].encode(), 1000, w=2)
+        await asyncio.sleep(15)
+        assert not world.counted()["expired_keys_replaced"]
 
 
 def test_expired_keys_of_a_sloppy_bucket_make_way_while_one_node_of_five_is_down():

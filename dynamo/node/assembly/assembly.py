@@ -152,6 +152,8 @@ class Assembly(Foundation, ABC):
             settled_ms=lambda key: view.regions.settled_ms(key, time.settled_ms()),
         )
         self._versions.on_detached.append(stores.watch.removed_key)
+        self._report_requests = ReportRequests(view, send, ctx.clock_s)
+        self._ask_hints = partial(self._report_requests.ask, "hints", Hints)
         self.maintenance = Maintenance(
             ctx,
             view,
@@ -162,6 +164,7 @@ class Assembly(Foundation, ABC):
             self.replica,
             self._is_serving,
             self._versions,
+            self._ask_hints,
         )
         self._chunk_precopier = ChunkPrecopier(ctx, view, stores.objects, self.chunks)
         self.elasticity = Elasticity(
@@ -248,9 +251,8 @@ class Assembly(Foundation, ABC):
         self.key_lister = KeyLister(ctx, view, time, send, self.coordinator.get)
         self.key_counter = KeyCounter(ctx, view, time, self.stores, send, self.key_lister)
         replicas = BulkReplicaClient(ctx.me, send, replica_timeout_s=ctx.config.replica_timeout_s)
-        self._report_requests = ReportRequests(view, send, ctx.clock_s)
-        hints = partial(self._report_requests.ask, "hints", Hints)
-        self.dump_reader = DumpReader(view, time, replicas, DumpedChunks(view, self.chunks), hints)
+        chunks = DumpedChunks(view, self.chunks)
+        self.dump_reader = DumpReader(view, time, replicas, chunks, self._ask_hints)
         self.dump_restorer = DumpRestorer(
             ctx, view, time, replicas, self.modes, self.coordinator.update
         )

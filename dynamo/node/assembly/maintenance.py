@@ -17,6 +17,7 @@ from dynamo.node.extensions.chunks.pulled_heads import PulledHeads
 from dynamo.node.extensions.chunks.upkeep import ChunkUpkeep
 from dynamo.node.extensions.space.evictor import Evictor
 from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
+from dynamo.node.extensions.space.replica_survey import AskHints, ReplicaSurvey
 from dynamo.node.extensions.space.victims import Victims
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -74,6 +75,7 @@ class Maintenance:
         replica: Replica,
         is_serving: Callable[[], bool],
         versions: VersionGenerator,
+        ask_hints: AskHints,
     ) -> None:
         """Create the jobs without starting them.
 
@@ -140,7 +142,8 @@ class Maintenance:
             view, time, stores, forget_detached=versions.forget, has_detached=versions.has_detached
         )
         victims = Victims(ctx, view, time, stores)
-        replacing = Evictor(ctx, view, time, stores, send, victims)
+        survey = ReplicaSurvey(ctx, view, stores, send, ask_hints)
+        replacing = Evictor(ctx, view, time, stores, send, victims, survey)
         self.parts: list[Part] = [
             self.pacer,
             self.handoff,

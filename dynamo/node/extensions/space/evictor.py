@@ -73,6 +73,7 @@ class Evictor:
         stores: Stores,
         send: Send,
         victims: Victims,
+        survey: ReplicaSurvey,
     ) -> None:
         self._view = view
         self._stores = stores
@@ -81,7 +82,7 @@ class Evictor:
         self._send = send
         self._victims = victims
         self._timeout_s = ctx.config.replica_timeout_s
-        self._survey = ReplicaSurvey(ctx, view, stores, send)
+        self._survey = survey
 
     async def replace(self, victims: Sequence[Victim], *, evicts_small: bool) -> bool:
         """Replace by tombstones the keys that may still be evicted.
@@ -91,7 +92,7 @@ class Evictor:
         # Take the times before the other replicas are asked about extended TTLs.
         by_ms, commits = self._victims.expired_by_ms(), _Commits()
         final_ms = {victim: self._victims.final_by_ms(victim.key, by_ms) for victim in victims}
-        surveys = await asyncio.gather(*(self._survey.ask(victim.key) for victim in victims))
+        surveys = await self._survey.ask([victim.key for victim in victims])
         for victim, answers in zip(victims, surveys, strict=True):
             if answers is None:
                 continue

@@ -8,17 +8,22 @@ the nodes that have not are too few to have acknowledged an extension with the b
     sloppy, W=2 of 3    all primaries; or two, and all other nodes, which may have stood in
     W=1                 all primaries
 
+In a sloppy bucket, a hint in reach may hold an extension that no primary has yet. So the nodes
+that keep hints for the key's primaries must answer too.
+
 A bucket with eviction has chosen to lose keys rather than refuse writes. There the primaries in
 reach are enough, even if this node reaches none.
 """
 
-from collections.abc import Mapping, Set
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from typing import Final, NamedTuple
 
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.codec import decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.core.needs import first_unmet, majorities
+from dynamo.core.reports.holdings import Hints
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import BadRequest, NotReady, PeerError
@@ -31,6 +36,11 @@ from dynamo.rpc.messages.replicas import ClocksHeld, CopyHeld, FindCopies, Repli
 ASK_S_MAX: Final = 0.5
 SILENT_S: Final = 5.0
 """How long a survey avoids a peer that has timed out, since writes may wait for the space."""
+
+HintReports = Mapping[NodeId, Hints | None]
+"""For each member, whose hints it keeps; None if it has not said."""
+
+AskHints = Callable[[], Awaitable[HintReports]]
 
 
 def eviction_of(view: ClusterView, key: bytes) -> Eviction:
@@ -67,7 +77,10 @@ class SurveyAnswers(NamedTuple):
 class ReplicaSurvey:
     """Finds out what the replicas of a key hold together. Keys are encoded."""
 
-    def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send) -> None:
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send, ask_hints: AskHints
+    ) -> None:
+        self._ask_hints = ask_hints
         self._view = view
         self._stores = stores
         self._send = send
@@ -81,10 +94,30 @@ class ReplicaSurvey:
         view = self._view
         return [node for node in view.primaries(key) if node != view.me and node in view.reachable]
 
-    async def ask(self, key: bytes) -> SurveyAnswers | None:
-        """The clocks of a key at other nodes; None if too few answer."""
+    async def ask(self, keys: Sequence[bytes]) -> list[SurveyAnswers | None]:
+        """The clocks of each key at other nodes; None where too few answer.
+
+        Raises:
+            Overloaded: too many reports are being collected.
+        """
+        reports = await self._ask_hints() if any(map(self._has_stand_ins, keys)) else {}
+        return await asyncio.gather(*(self._ask_about(key, reports) for key in keys))
+
+    def _has_stand_ins(self, key: bytes) -> bool:
+        """Whether stand-ins may have acknowledged an extension that its bucket must not lose."""
+        view = self._view
+        properties = view.properties.of(decode_key(key)[:2])
+        if properties is None or properties.eviction is not Eviction.NONE:
+            return False
+        return properties.sloppy_quorum and bool(
+            view.preference_list(key, properties.n_val).stand_ins
+        )
+
+    async def _ask_about(self, key: bytes, reports: HintReports) -> SurveyAnswers | None:
         # Stand-ins come first, or a hint could pass to a primary between the two questions.
-        stand_ins, hints = await self._ask_stand_ins(key)
+        stand_ins = self._view.reachable.intersection(reports) - {*self._view.primaries(key)}
+        if (hints := await self._ask_stand_ins(key, stand_ins, reports)) is None:
+            return None
         now_s, others = self._clock_s(), self.other_primaries(key)
         quick = [node for node in others if self._silent_until_s.get(node, 0) <= now_s]
         copies = await self._ask_primaries(quick, key, self._quick_s)
@@ -135,22 +168,24 @@ class ReplicaSurvey:
                 self._silent_until_s[node] = self._clock_s() + SILENT_S
         return {node: reply for node, reply in replies.items() if isinstance(reply, CopyHeld)}
 
-    async def _ask_stand_ins(self, key: bytes) -> tuple[set[NodeId], list[bytes]]:
-        """The stand-ins that count as having answered, and the clocks of their hints.
+    async def _ask_stand_ins(
+        self, key: bytes, nodes: Set[NodeId], reports: HintReports
+    ) -> list[bytes] | None:
+        """The clocks of their hints for a key; None if one that may have a hint is silent."""
+        if not self._has_stand_ins(key):
+            return []
+        view, primaries = self._view, self._view.primaries(key)
 
-        They matter only while a primary of a sloppy bucket is out of reach. A coordinator takes the
-        first stand-ins that it reaches, so no more than N are asked, however large the cluster is.
-        """
-        view = self._view
-        properties = view.properties.of(decode_key(key)[:2])
-        if properties is None or properties.eviction is not Eviction.NONE:
-            return set(), []
-        preference = view.preference_list(key, properties.n_val)
-        if not properties.sloppy_quorum or view.reachable.issuperset(preference.primaries):
-            return set(), []
-        nodes = [node for node in preference.stand_ins if node in view.reachable]
-        requests = dict.fromkeys(nodes[: properties.n_val], FindCopies(key, view.ring.epoch))
-        replies = await call_all(self._send, requests, self._timeout_s)
-        held = {node: reply for node, reply in replies.items() if isinstance(reply, ClocksHeld)}
-        hints = [clock for reply in held.values() for clock in reply.clocks]
-        return {*held, *nodes[properties.n_val :]}, hints
+        def may_have_hint(node: NodeId) -> bool:
+            report = reports[node]
+            return report is None or any(
+                one.target in primaries or one.removed for one in report.hints
+            )
+
+        request = FindCopies(key, view.ring.epoch)
+        requests = dict.fromkeys(filter(may_have_hint, sorted(nodes)), request)
+        replies = (await call_all(self._send, requests, self._timeout_s)).values()
+        held = [reply for reply in replies if isinstance(reply, ClocksHeld)]
+        return (
+            [clock for one in held for clock in one.clocks] if len(held) == len(replies) else None
+        )
