@@ -4,7 +4,8 @@ They happen while no primary can be reached. A dot declares the earlier dots of 
 unless its state has their values (`core/siblings.py`). So there are two kinds of actors:
 
 * A write that replaces all values of its key may as well replace this node's earlier ones. All such
-  writes of a process share one actor, and need no memory.
+  writes of a process share one actor, and need no memory. Deletes and values that expire are left
+  out: they end older concurrent values (`core/conflicts.py`), which would show again without them.
 * Any other write uses an actor that is new for its key, and its state is kept in memory for the
   next write to start from. That memory is dropped as soon as a node returns. From then on the
   values may be replaced and collected unseen, and sending them again would bring them back. So each

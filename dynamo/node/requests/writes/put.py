@@ -168,7 +168,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         return partial(self._writer.versions.state_after, request.change)
 
     def detached(self, request: _Put, check: Callable[[bytes], None]) -> bytes:
-        request.attempt.is_forgotten = request.change.replaces_all
+        request.attempt.is_forgotten = request.change.replaces_for_good
         return self._writer.versions.detached(request.change, check)
 
     def changed(self, request: _Put) -> NextStep:

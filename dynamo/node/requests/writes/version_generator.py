@@ -18,7 +18,13 @@ from functools import partial
 from msgspec import Struct
 
 from dynamo.core.backoff import next_pause_s
-from dynamo.core.codec import encode_siblings, siblings_bytes, uncompressed_bytes
+from dynamo.core.codec import (
+    encode_siblings,
+    is_of_level_2,
+    is_tombstone,
+    siblings_bytes,
+    uncompressed_bytes,
+)
 from dynamo.core.conflicts import apply_policy, state_after_write
 from dynamo.core.expiry import expired_dots
 from dynamo.core.ids import Actor, decode_key
@@ -66,9 +72,10 @@ class Store(Struct):
     conflicts: Conflicts
 
     @property
-    def replaces_all(self) -> bool:
-        """Whether it also replaces every other value that its coordinator holds."""
-        return self.conflicts is not Conflicts.SIBLINGS
+    def replaces_for_good(self) -> bool:
+        """Whether it replaces all that its coordinator holds, by a value that never expires."""
+        may_die = is_tombstone(self.value) or is_of_level_2(self.value)
+        return self.conflicts is not Conflicts.SIBLINGS and not may_die
 
 
 class VersionGenerator:
@@ -196,9 +203,11 @@ class VersionGenerator:
         """
         if is_touch(put.value):
             raise NotReady("a touch needs a primary that holds the key's newest value")
-        make_state, replaces_all = partial(self.state_after, put), put.replaces_all
+        make_state, replaces_for_good = partial(self.state_after, put), put.replaces_for_good
         known = self.known(put.key)
-        return self.change_detached(put.key, known, make_state, check, replaces_all=replaces_all)
+        return self.change_detached(
+            put.key, known, make_state, check, replaces_for_good=replaces_for_good
+        )
 
     def change_detached(
         self,
@@ -207,11 +216,11 @@ class VersionGenerator:
         make_state: MakeState,
         check: Callable[[bytes], None],
         *,
-        replaces_all: bool = False,
+        replaces_for_good: bool = False,
     ) -> bytes:
         """As `detached`, for any change of the `known` state of an encoded key.
 
-        Unless it `replaces_all`, its result stays in memory for the next change to start from.
+        Unless it `replaces_for_good`, its result stays in memory for the next change to start from.
         """
         for listener in self.on_detached:
             listener(key)
@@ -225,7 +234,7 @@ class VersionGenerator:
             return after
 
         actors = self._detached_actors
-        (actors.replace if replaces_all else actors.write)(key, checked)
+        (actors.replace if replaces_for_good else actors.write)(key, checked)
         return encoded
 
     def take_back(self, key: bytes, state: bytes) -> bool:

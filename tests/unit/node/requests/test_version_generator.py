@@ -195,6 +195,15 @@ async def test_outages_add_nothing_to_the_clock_where_one_value_is_shown(conflic
     assert [decode_value(value).body for _, value in at_primaries.dots()] == [b"19"]
 
 
+@pytest.mark.parametrize("end", [{"deleted": True}, {"expires_at_ms": 1}], ids=["delete", "expiry"])
+async def test_a_write_in_a_later_outage_leaves_what_has_ended_an_older_value(end):
+    node, ending = _Node(), encode_value(Value(body=b"", **end))
+    first = decode_siblings(node.write_detached(Store(KEY, ending, {}, Conflicts.LATEST)))
+    node.versions.on_return()
+    second = decode_siblings(node.write_detached(_new(conflicts=Conflicts.LATEST)))
+    assert len(first.merge(second)) == 2
+
+
 async def test_a_detached_write_starts_from_what_other_coordinators_have_sent():
     node = _Node()
     keep_hint(node, _new(b"deleted"))
@@ -248,7 +257,7 @@ async def test_a_refused_detached_write_is_not_kept():
 async def test_a_write_that_was_taken_back_is_not_part_of_the_next(conflicts):
     node = _Node()
     state = node.write_detached(refused := _new(b"refused", conflicts=conflicts))
-    assert refused.replaces_all or node.versions.take_back(KEY, state)
+    assert refused.replaces_for_good or node.versions.take_back(KEY, state)
     after = node.write_detached(_new(b"next"))
     assert [decode_value(value).body for _, value in decode_siblings(after).dots()] == [b"next"]
 
