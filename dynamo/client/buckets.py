@@ -23,7 +23,7 @@ from dynamo.client.codecs import Codec, T, decode_with, encode_with
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.headers import TTL, VCLOCK, write_headers
 from dynamo.client.indexes import Indexes, entries_beside, with_indexes
-from dynamo.client.mistakes import UNDELETED, warn_of_stand_ins
+from dynamo.client.mistakes import UNDELETED, UNREPLACED, warn_of_stand_ins
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -96,9 +96,10 @@ class BucketClient(WholeBucket, Generic[T]):
                 value, and the bucket keeps no siblings.
         """
         written = with_indexes(encode_with(value, self._codec, content_type), indexes)
-        expect_status(
-            await self._write(key, written, context, if_none_match, options), 204, read=False
-        )
+        answer = await self._write(key, written, context, if_none_match, options)
+        expect_status(answer, 204, read=False)
+        if not reached_primary(answer):
+            warn_of_stand_ins(UNREPLACED)
 
     async def put_returning(
         self,

@@ -11,6 +11,9 @@ from dynamo.core.typos import suspected_name
 UNDELETED: Final = "an older value may outlive the delete"
 """What it means if a delete has reached no primary."""
 
+UNREPLACED: Final = "the write is stored, but is concurrent with any older value"
+"""The same for a put."""
+
 
 class UsageWarning(UserWarning):
     """The request is valid, but probably does not do what its author meant."""

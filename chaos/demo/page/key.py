@@ -82,8 +82,11 @@ async def _send(client: Client, asked: KeyRequest) -> Answer:
     context = Context.parse(asked.context) if asked.context else None
     if asked.action == "put":
         body = asked.value.encode()
-        await bucket.put(key, body, content_type=_TEXT, context=context, w=w, dw=w, **how)
-        return Answer(asked.command, "Stored.")
+        stored = await bucket.put_returning(
+            key, body, content_type=_TEXT, context=context, w=w, dw=w, **how
+        )
+        where = "" if stored.reached_primary else " (Only stand-ins have it.)"
+        return Answer(asked.command, f"Stored.{where}")
     if asked.action == "delete":
         existed = await bucket.delete(key, context=context, w=w, dw=w, **how)
         return Answer(asked.command, "Deleted." if existed else "Not found.")

@@ -8,7 +8,7 @@ from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
 from dynamo.client.codecs import Codec, encode_with
 from dynamo.client.headers import FOREIGN_CONTEXT
 from dynamo.client.indexes import Indexes, with_indexes
-from dynamo.client.mistakes import UNDELETED, warn_of_stand_ins
+from dynamo.client.mistakes import UNDELETED, UNREPLACED, warn_of_stand_ins
 from dynamo.client.options import DeleteOptions, PutOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context
@@ -60,7 +60,7 @@ async def put_many(
         own = options if ttl_s is None else {**options, "ttl_s": ttl_s}
         return put(key, value, context=context, indexes=indexes, **own)
 
-    operation = BulkOperation("put", PutOptions, encode, lambda _: None, alone)
+    operation = BulkOperation("put", PutOptions, encode, _warn_if_at_stand_ins, alone)
     writes = values.items() if isinstance(values, Mapping) else values
     await BulkCall(requests, operation, writes, options).run()
 
@@ -93,6 +93,11 @@ def _encode_delete(given: _Delete) -> tuple[bytes, bytes]:
     key, context = given if isinstance(given, tuple) and len(given) == 2 else (given, None)
     name = key_bytes(key)
     return name, to_json(DeleteItem(*text_or_binary(name), _context_token(context)))
+
+
+def _warn_if_at_stand_ins(result: BulkResult) -> None:
+    if result.primaries == 0:
+        warn_of_stand_ins(UNREPLACED)
 
 
 def _key_existed(result: BulkResult) -> bool:

@@ -60,9 +60,11 @@ async def test_a_bulk_write_says_so_for_each_key(talk):
     assert [one["primaries"] for one in json.loads(told.body)["results"]] == [0]
 
 
-async def test_a_delete_that_may_have_missed_an_older_value_warns(client):
+async def test_a_put_or_delete_that_may_have_missed_an_older_value_warns(client):
     bucket = client.bucket("b", codec=TEXT)
-    await bucket.put_many({"k": "x", "l": "x"})
+    for write in (bucket.put("k", "x"), bucket.put_many({"l": "x"})):
+        with pytest.warns(StandInWarning, match="older value"):
+            await write
     with pytest.warns(StandInWarning, match="older value"):
         assert await bucket.delete("k")
     with pytest.warns(StandInWarning, match="older value"):
@@ -82,7 +84,7 @@ async def test_nothing_is_written_that_could_hide_a_value(client):
 
 async def test_an_update_goes_ahead_with_siblings_or_with_a_value(client):
     assert await client.bucket("b", bucket_type="multi", codec=TEXT).update("k", str) == "None"
-    await (bucket := client.bucket("b", codec=TEXT)).put("k", "x")
+    await (bucket := client.bucket("b", codec=TEXT)).put_returning("k", "x")
     assert await bucket.update("k", str.upper) == "X"
 
 
