@@ -2,6 +2,8 @@
 
 Applications import from here: `from dynamo import SyncClient`. Names are imported on first use, so
 that a node does not load the client, and `dynamo --version` no HTTP library.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns if the package was imported before it started.
 """
 
 from importlib import import_module

@@ -10,7 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final, cast
 
-from dynamo.local.node_process import COMMAND, READY_S_MAX, STOP_S_MAX, NodeProcess
+from chaos.host.modules import module_command
+from dynamo.local.node_process import READY_S_MAX, STOP_S_MAX, NodeProcess
 from dynamo.settings import Settings, write
 from dynamo.variables import without_settings
 
@@ -92,7 +93,7 @@ async def forked_nodes(data_dir: Path) -> AsyncIterator[Callable[..., NodeProces
     The forked nodes are killed when the block exits.
     """
     server = await asyncio.create_subprocess_exec(
-        *(*COMMAND[:-1], "chaos.breakable.fork_server"),
+        *module_command("chaos.breakable.fork_server"),
         data_dir,  # unused; shows in `ps` which cluster this server belongs to
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,

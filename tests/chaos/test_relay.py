@@ -34,6 +34,15 @@ async def connected(serve):
             await proxy.disable()
 
 
+async def test_it_starts_although_another_package_chaos_is_on_the_path(tmp_path, monkeypatch):
+    (tmp_path / "chaos").mkdir()
+    (tmp_path / "chaos" / "__init__.py").touch()
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    async with relay_server(tmp_path) as server:
+        assert await server.api.version()
+
+
 async def echo_at_the_end(reader, writer):
     with closing(writer):
         writer.write(await reader.read())

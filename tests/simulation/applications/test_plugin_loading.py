@@ -152,6 +152,12 @@ def test_it_can_be_loaded_by_name(run_pytest, conftest, options, variables):
     assert "1 passed" in said, said
 
 
+def test_pytest_starts_in_a_program_that_has_imported_the_packages(run_pytest):
+    files = {"test_plain.py": PLAIN_TEST, "early/sitecustomize.py": "import chaos, dynamo"}
+    path = os.pathsep.join(["early", str(ROOT), str(ROOT / "chaos" / "plugin")])
+    assert "1 passed" in run_pytest(files, "-Werror", PYTHONPATH=path)
+
+
 def test_it_can_be_turned_off(run_pytest):
     said = run_pytest({"test_it.py": "def test_it(dynamo_cluster): ..."}, "-p", "no:dynamo")
     assert "fixture 'dynamo_cluster' not found" in said
