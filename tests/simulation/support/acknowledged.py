@@ -6,11 +6,11 @@ piles     in a bucket that shows the newest, it has replaced what its coordinato
 """
 
 from chaos.simulation.world import World
-from dynamo.core.codec import decode_siblings
+from dynamo.core.codec import decode_siblings, decode_value
 from dynamo.core.ids import NodeId, encode_key
 from dynamo.core.quorum import WriteQuorum
 from dynamo.core.siblings import EMPTY
-from tests.simulation.support.asking import key_of, seen_in
+from tests.simulation.support.asking import key_of, name_of, seen_in
 from tests.simulation.support.checks import Write
 from tests.simulation.support.copies import held, primaries
 from tests.simulation.support.history import History
@@ -65,10 +65,13 @@ def check_copies(
 def _has(history: History, state: bytes | None, write: Write) -> bool:
     if not state:
         return False
-    values = seen_in(decode_siblings(state)).values
+    siblings = decode_siblings(state)
     if write.deletes:
-        return not values & write.saw
-    return write.value in history.up_to(values)
+        return not seen_in(siblings).values & write.saw
+    # It is stored even if a tombstone hides it, as one from a clock that runs ahead does.
+    values = (decode_value(encoded) for _, encoded in siblings.dots())
+    stored = frozenset(name_of(one) for one in values if not (one.deleted or one.is_touch))
+    return write.value in history.up_to(stored)
 
 
 def replaced_by_next(world: World, name: str, quorum: WriteQuorum, node: NodeId) -> frozenset[str]:

@@ -37,10 +37,13 @@ def seen_in(state: Siblings) -> Seen:
 def shown_in(state: Siblings, conflicts: Conflicts) -> frozenset[str]:
     """The values that a client is shown of a state."""
     return frozenset(
-        value.body.decode().partition("\0")[0].rstrip()
-        for _, value in visible_values(state, conflicts)
-        if not value.deleted
+        name_of(value) for _, value in visible_values(state, conflicts) if not value.deleted
     )
+
+
+def name_of(value: Value) -> str:
+    """The text of a value, without its filler."""
+    return value.body.decode().partition("\0")[0].rstrip()
 
 
 def key_of(name: str) -> Key:
