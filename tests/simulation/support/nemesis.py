@@ -46,7 +46,10 @@ ROTTING = (Table.OBJECTS, Table.TREES, Table.HINTS, Table.HINT_ORDER, Table.TOMB
 """Where records rot. What is in `META` is written anew at every start or change."""
 
 LIE_S_MAX = 4.0
-"""A disk that goes back by more than a tombstone takes to be collected brings the value back."""
+"""A disk that goes back by more than a tombstone takes to be collected brings the value back.
+
+That is a risk of `durability = "os"` (limits.md, "Outdated data").
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -25,7 +25,7 @@ LABELS = ("label_a", "label_b", "label_c")
 """Properties that mean nothing to the store: it keeps them, and their values can be told apart."""
 
 ALONE = WriteQuorum(n=1, w=1)
-"""A change is acknowledged by one node."""
+"""A change is acknowledged by one node, and can be lost with its disk (limits.md, "Buckets")."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
