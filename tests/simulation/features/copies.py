@@ -5,6 +5,7 @@ In the end each has the value that its client was promised, and no node holds a 
 wrote.
 """
 
+import asyncio
 from dataclasses import replace
 from itertools import count, islice
 
@@ -13,6 +14,7 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.storage.engine import Table
 from dynamo.storage.ranges import DROP_KEYS_MAX
 from tests.simulation.features.clients import FeatureClients
+from tests.simulation.support.calm import PAUSE_S, TRIES_MAX
 from tests.simulation.support.copies import held, unsettled
 from tests.simulation.support.redis_clients import Error
 
@@ -57,12 +59,20 @@ class CopyClients(FeatureClients):
                 if self._states(key) != self._first[key]:
                     self.broken("copied", key.key.decode(), f"its replicas are {self._states(key)}")
                 continue
-            [value] = await self._ask(f"GET {key.key.decode()}")
-            if not isinstance(value, Error) and value not in allowed:
+            if (value := await self._read_at_last(key)) not in allowed:
                 self.broken("copied", key.key.decode(), f"it is {value}, not one of {allowed}")
         self.counts["copied keys judged"] += len(self._allowed)
 
     judge_collected = judge
+
+    async def _read_at_last(self, key):
+        """Its value, or the last error."""
+        for _ in range(TRIES_MAX):
+            [value] = await self._ask(f"GET {key.key.decode()}")
+            if not isinstance(value, Error):
+                break
+            await asyncio.sleep(PAUSE_S)
+        return value
 
     async def _change_one(self):
         if not self._untouched:
@@ -74,8 +84,7 @@ class CopyClients(FeatureClients):
         del self._first[key]
         name, value = key.key.decode(), None if choice < 0.7 else "second"
         [reply] = await self._ask(f"SET {name} second" if value else f"DEL {name}")
-        # What the lost disk alone has acknowledged may go with it.
-        if reply and not isinstance(reply, Error) and not self.plan.has_losses:
+        if not isinstance(reply, Error):
             self._allowed[key].clear()
         self._allowed[key].add(value)
 

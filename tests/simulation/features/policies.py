@@ -8,6 +8,7 @@ Each key gets one round, so that no later write clears up what the round has lef
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 
 from chaos.simulation.world import until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
@@ -15,6 +16,7 @@ from dynamo.core.codec import decode_context
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
 from tests.simulation.features.clients import FeatureClients
+from tests.simulation.support.calm import ask_patiently, count_primaries
 from tests.simulation.support.copies import holders
 
 BUCKET = Bucket(b"wavering", b"b")
@@ -75,14 +77,19 @@ class PolicyClients(FeatureClients):
         for policy in POLICIES:
             await self._set_everywhere(policy)
             for key in self.keys:
-                view = await self.try_at(
-                    lambda api, key=key: api.objects.get(key, RequestOptions(r="all"), 30.0)
-                )
-                if view and not view.exists:
+                view = await ask_patiently(self.world, key, partial(self._read_all, key))
+                if view is None:
+                    self.broken("answers", key.key.decode(), "in the calm, it cannot be read")
+                elif not view.exists:
                     self._deleted.add(key)
-                elif view and key in self._deleted:
+                elif key in self._deleted:
                     self.broken("revived", key.key.decode(), f"it is back with {policy}")
         self.counts["keys deleted under all policies"] += len(self._deleted)
+
+    async def _read_all(self, key):
+        node = self.rng.choice(self.world.names)
+        options = RequestOptions(r=count_primaries(self.world, key))
+        return await self.world.ask(node, lambda api: api.objects.get(key, options, 30.0))
 
     async def judge_collected(self):
         def left():

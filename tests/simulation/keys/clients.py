@@ -24,7 +24,7 @@ from tests.simulation.ordering.keys import JudgedKey, make_reads_linearizable
 from tests.simulation.ordering.operations import REMOVALS
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.nemesis import SHORT
-from tests.simulation.support.service import HEALTHY
+from tests.simulation.support.service import HEALTHY, SETTLED_S
 
 COMMANDS_MAX = 40
 """Then a key is given up for a new one."""
@@ -45,9 +45,7 @@ class KeyClients(FeatureClients):
     """
 
     share = 0.9
-    excused = frozenset(
-        {"a chunk is damaged", "a damaged copy is given up", "a list could not be made"}
-    )
+    excused = frozenset({"a list could not be made"})
 
     @classmethod
     def adapt(cls, plan, rng):
@@ -147,18 +145,26 @@ class KeyClients(FeatureClients):
         """Apply the rules for errors. The rest of a long pipeline may be refused."""
         if one.pipeline and one.outcome is not Outcome.UNKNOWN:
             return
-        options = self.plan.options
-        if 2 * options.commit_s[1] < options.settings.replica_timeout_s:  # or no disk keeps up
-            self.world.service.note(one.family, one.node, began_s, error)
+        options, needs_space = self.plan.options, not (one.is_read or one.kind in REMOVALS)
+        disks_keep_up = 2 * options.commit_s[1] < options.settings.replica_timeout_s
+        if disks_keep_up or one.is_plain_read:
+            self.world.service.note(one.family, one.node, began_s, error, needs_space=needs_space)
         if not error or error.endswith(_RESTORE_MET_A_FLUSH):
             return
         if self.plan.is_faultless and self._is_punctual and self._was_ready(one.node, began_s):
             self.broken("planned", one.node, f"{one}: {error}")
         elif one.outcome is Outcome.UNKNOWN and self.was_prompt(one.node, began_s, 0) == HEALTHY:
             self.broken("certain", one.node, f"{one}: {error}")
-        has_reserves = "full" not in self.plan.troubles.kinds
-        if "no free space" in error and has_reserves and (one.is_read or one.kind in REMOVALS):
+        is_owed = one.is_plain_read or (not needs_space and self._had_reserves(began_s))
+        if "no free space" in error and is_owed:
             self.broken("space", one.node, f"{one}: {error}")
+
+    def _had_reserves(self, since_s):
+        """The fault `full` can take them too. Removals and a coordinator's new term need them."""
+        return "full" not in self.plan.troubles.kinds or not any(
+            one.disk.exhausted or one.changed_s > since_s - SETTLED_S
+            for one in self.world.machines.values()
+        )
 
     def _was_ready(self, node, since_s):
         machine = self.world.machines[node]

@@ -122,8 +122,17 @@ class _KeySearch(OrderSearch):
         self._error_s, self._evicts_from_s = error_s, evicts_from_s
         bits = {one: 1 << number for number, one in enumerate(certain)}
         self._needs = {one: bits.get(one.follows, 0) for one in certain + unknown}
-        # These need no coordinator, so they can outlast a DEL, with all that has built on them.
-        is_ordered = not any(one.kind in ("set", "setex", "replace", "restore") for one in unknown)
+        # A plain SET needs no coordinator, so it can outlast a DEL, with all that has built on it.
+        sets = {
+            one: 1 << number
+            for number, one in enumerate(unknown, len(certain))
+            if one.kind in ("set", "setex")
+        }
+        self._may_build_on = {
+            one: sum(bit for plain, bit in sets.items() if plain.began_s <= one.failed_s)
+            for one in unknown
+            if one.kind != "flush"
+        }
         self._ruled_out_by = {
             one: sum(
                 1 << number
@@ -132,8 +141,12 @@ class _KeySearch(OrderSearch):
                 and later.kind == ("flush" if one.kind == "flush" else "del")
             )
             for one in unknown
-            if is_ordered or one.kind == "flush"
+            if one not in sets
         }
+
+    def _is_ruled_out(self, one):
+        is_late = self.placed & self._ruled_out_by.get(one, 0)
+        return is_late and not self.placed & self._may_build_on.get(one, 0)
 
     def moves(self, state, ready):
         (value, expiring), pipelines = state, set()
@@ -146,7 +159,7 @@ class _KeySearch(OrderSearch):
             expired_by_s = expiring.ended_s + expiring.ttl_s + self._error_s
         for number in ready:
             one = self.calls[number]
-            if one.began_s > expired_by_s or self.placed & self._ruled_out_by.get(one, 0):
+            if one.began_s > expired_by_s or self._is_ruled_out(one):
                 continue
             if self._needs[one] & ~self.placed:
                 continue

@@ -124,16 +124,17 @@ class Sessions(Application):
         elif save.has_found is not False:
             return False
         is_heard = history.must_know(request, logout)
-        if self._plan.deletes != "win":
+        if is_heard or self._plan.deletes != "win":
             return is_heard or logout.reply == 0
-        # An update that knows the new key beside the old one may end with the old one.
+        # The new key does not carry the record of the delete. An update that finds it beside the
+        # old one makes one key of them, which the delete ends (limits.md, "Regions").
         if history.may_know(logout, request) or any(
             history.may_know(one.request, request) and not history.must_know(one.request, logout)
             for one in session.saves
             if one is not save
         ):
             return False
-        return is_heard or logout.reply == 1 or logout.is_before_by_clocks(request)
+        return logout.reply == 1 or logout.is_before_by_clocks(request)
 
 
 class Renewals(Application):

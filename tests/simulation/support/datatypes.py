@@ -201,8 +201,8 @@ class DatatypeClients:
         self._check_members(self._tally, (tally or {}).get(MEMBERS, []), set(), set())
         cart = self._value(self._cart, held(self._cart)) or []
         self._check_members(self._cart, cart, self._may_be_removed, self._removed)
-        # A majority holds only while no disk forgets, and while all count the same replicas.
-        if not (self._plan.has_losses or self._plan.mix.follows_n_val):
+        # A node that has lost a claim unnoticed counts for a second majority.
+        if not self._plan.has_losses or self._plan.losses_are_noticed:
             self._broken("winners", "*", [lock for lock, won in self._winners.items() if won > 1])
         return list(self._violations)
 

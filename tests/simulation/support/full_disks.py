@@ -36,9 +36,7 @@ async def run_short(world, rng, lasts_s, free_share=None):
     disks = [world.machines[name].disk for name in names]
     for disk in disks:  # what a node drops frees space
         disk.bytes_max = int(disk.held_bytes * (1 + free_share)) + rng.choice([0, 0, 300])
-    for name in names:
-        machine = world.machines[name]
-        machine.changed_s = max(machine.changed_s, world.loop.time() + 2 * lasts_s)
+    world.service.note_short_disks(2 * lasts_s)
     await asyncio.sleep(2 * lasts_s)
     world.trace.note(f"the disks of {' '.join(names)} have free space")
     for disk in disks:

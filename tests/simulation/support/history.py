@@ -140,9 +140,8 @@ class History:
 
         Strict quorums of which any two share a node: what one acknowledged, the next one sees.
         That is W/N + R/N > 1, each with its own N if `n_val` has changed in between.
-        With `notfound_ok` off a read may end at the first replica that lacks the key, as Riak's do.
         """
-        if quorum.sloppy or not quorum.notfound_ok:
+        if quorum.sloppy:
             return NOTHING_DUE
         seen = [
             strict

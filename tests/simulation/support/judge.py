@@ -182,7 +182,8 @@ class Judge:
 
         def served(answer: object) -> None:
             has_failed = isinstance(answer, Failure) and not isinstance(answer, BadRequest)
-            self._world.service.note(kind, node, began_s, has_failed and repr(answer), spare=spare)
+            failure, service = has_failed and repr(answer), self._world.service
+            service.note(kind, node, began_s, failure, spare=spare, needs_space=kind != "get")
 
         return served
 

@@ -23,6 +23,7 @@ from dynamo.errors import DynamoError
 from dynamo.resp.commands.command import RedisClient
 from dynamo.resp.session import RedisSession
 from dynamo.storage.memory_engine import Disk
+from tests.simulation.support.calm import ask_patiently, count_primaries
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.reference import (
@@ -582,13 +583,15 @@ class RedisClients:
         return self._violations
 
     async def _judge_sliding(self, key, changes):
-        world, everywhere = self._world, RequestOptions(r=3, pr=3)
-        try:
-            found = await world.ask(
-                world.names[0], lambda api: api.datatypes.read(key, everywhere, WAIT_S)
-            )
-        except DynamoError:
-            return  # members have left
+        world, r = self._world, count_primaries(self._world, key)
+
+        def read(api):
+            return api.datatypes.read(key, RequestOptions(r=r, pr=r), WAIT_S)
+
+        found = await ask_patiently(world, key, partial(world.ask, world.names[0], read))
+        if found is None:
+            self._broken("answers", key.key.decode(), "in the calm, it cannot be read")
+            return
         shown = digits(found.content.value if found.content else 0)
         possible = {
             item for one in changes if one.outcome is not Outcome.FAILED for item in one.adds

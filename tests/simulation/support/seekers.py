@@ -14,6 +14,7 @@ import math
 import random
 from collections import Counter, defaultdict
 from dataclasses import dataclass
+from functools import partial
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import EPOCH_MS, World
@@ -27,6 +28,7 @@ from dynamo.core.queries.rows import name_in, term_in
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import key_of
+from tests.simulation.support.calm import ask_patiently
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.copies import held, only_copy_is_damaged
 
@@ -197,12 +199,13 @@ class Seekers:
     async def broken_rules(self) -> list[Violation]:
         """Those about the end, when all replicas are equal."""
         world, rng = self._world, self._world.rng("seeker/end")
-        sure, possible = set(), set()
+        sure, possible, damaged = set(), set(), set()
         for name in self._keys:
             key, past_ms = key_of(name), EPOCH_MS + 1000 * (world.loop.time() - 10)
             properties = next(world.running()).properties.of(key[:2])
             if only_copy_is_damaged(world, key, properties.n_val):
-                return self.violations
+                damaged.add(key.key.decode())
+                continue
             entries = {one.value: one.entries for one in self._changes[name]}
             for node, (copy, _) in held(world, key).items():
                 stores, encoded = world.node(node).stores, encode_key(key)
@@ -217,22 +220,17 @@ class Seekers:
                         }
                         (sure if value.expires_at_ms is None else possible).update(rows)
         for field, terms in ({**TERMS, "": ("", "~")} if self._keys else {}).items():
-            found = {(field, *row) for row in await self._patiently(rng, field, terms)}
+            query = partial(self._query, rng, field, terms[0], terms[-1])
+            if (listed := await ask_patiently(world, "a query", query)) is None:
+                if not damaged:  # or it may have to read a key whose node fails such reads
+                    self._violated("unindexed", "*", "in the calm, queries fail")
+                continue
+            found = {(field, term, key) for term, key in listed if key not in damaged}
             if wrong := (found ^ {row for row in sure if row[0] == field}) - (possible - sure):
                 self._violated(
                     "unindexed", "*", f"a query and the copies differ in {_short(wrong)}"
                 )
         return self.violations
-
-    async def _patiently(self, rng, field, terms):
-        for _ in range(10):
-            try:
-                return await self._query(rng, field, terms[0], terms[-1])
-            except DynamoError as error:
-                self._world.trace.note(f"in the calm, a query fails: {error!r}")
-                await asyncio.sleep(1)
-        self._violated("unindexed", "*", "in the calm, queries fail")
-        return []
 
 
 def _short(things) -> str:

@@ -4,6 +4,7 @@ A store that refuses everything breaks no other rule. A request is *promised* if
 asked is sound, no more machines are in trouble than its quorum can spare, and no fault has begun or
 ended in the cluster for `SETTLED_S`. One cut link counts as one machine in trouble, and so does
 one whose disk or network hangs or crawls. A link to another region is no part of a cluster.
+While disks are short of space, only reads and removals are promised.
 """
 
 import math
@@ -47,13 +48,18 @@ class Service:
         self._world = world
         self._promised = Counter()
         self._unanswered = defaultdict(list)
+        self._short_until_s = -math.inf
 
     @property
     def counts(self):
         """How many were promised, by the state of the cluster."""
         return Counter(f"promised in {state}" for _, state in self._promised.elements())
 
-    def note(self, kind, node, began_s, failure, *, spare=1):
+    def note_short_disks(self, lasts_s):
+        """Some disks have little or no free space from now on."""
+        self._short_until_s = max(self._short_until_s, self._world.loop.time() + lasts_s)
+
+    def note(self, kind, node, began_s, failure, *, spare=1, needs_space=True):
         """A request has ended just now.
 
         Args:
@@ -62,15 +68,18 @@ class Service:
             began_s: by the loop's clock.
             failure: why it was not answered; false if it was.
             spare: how many machines its quorum can do without.
+            needs_space: it may add data.
         """
-        if state := self.state(node, began_s, spare):
+        if state := self.state(node, began_s, spare, needs_space=needs_space):
             self._promised[kind, state] += 1
             if failure:
                 self._unanswered[kind, state].append(f"at {node}, {began_s:.3f} s: {failure}")
 
-    def state(self, node, since_s, spare):
+    def state(self, node, since_s, spare, *, needs_space=True):
         """`HEALTHY` or `DEGRADED` if a node has had to serve since then; otherwise None."""
         world = self._world
+        if needs_space and self._short_until_s > since_s - SETTLED_S:
+            return None
         links = world.network.links_among(world.machines)
         if any(one.changed_s > since_s - SETTLED_S for one in (*world.machines.values(), *links)):
             return None

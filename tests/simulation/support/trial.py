@@ -20,9 +20,9 @@ from dynamo.core.codec import decode_siblings
 from dynamo.core.ids import Bucket, Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import EMPTY, Siblings
-from dynamo.errors import DynamoError
 from tests.simulation.support.accidents import Accidents
 from tests.simulation.support.asking import get, key_of, seen_in, shown_in
+from tests.simulation.support.calm import ask_patiently
 from tests.simulation.support.checks import Outcome, Violation, check
 from tests.simulation.support.chunks import lasting_wrong_chunks
 from tests.simulation.support.copies import (
@@ -113,6 +113,8 @@ def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
     excused = BAD_DISK_ERRORS if bad_disks else frozenset[str]()
     if "scan" in plan.commands.styles:  # a node that has just joined may not list yet
         excused |= {"a list could not be made"}
+    if plan.has_losses and plan.keys and "rot" in plan.keys.events:
+        excused |= {"a chunk is damaged", "a damaged copy is given up"}
     excused = excused.union(*(feature.excused for feature in plan.features))
     return in_world(seed, options, lambda world: run_plan(world, seed, plan), excused=excused)
 
@@ -375,12 +377,7 @@ def _held_by_replicas(world: World, name: str, n: int) -> Siblings:
 async def _read(world: World, node: NodeId, key: Key, n: int) -> Siblings | None:
     """What all primaries know together; None if one is too slow again and again."""
     r = min(n, len(world.names))  # n_val may have been raised while members left
-    r -= only_copy_is_damaged(world, key, n)  # that primary cannot know, and rightly says so
+    r -= only_copy_is_damaged(world, key, n)  # that primary fails reads until the key is written
     quorum = ReadQuorum(n=n, r=r, pr=r, sloppy=False)
-    for _ in range(10):
-        try:
-            return await get(world, node, key, quorum)
-        except DynamoError as error:
-            world.trace.note(f"in the calm, {node} cannot read {key.key.decode()}: {error!r}")
-            await asyncio.sleep(LOOK_S)
-    return None
+    what = f"a read of {key.key.decode()} at {node}"
+    return await ask_patiently(world, what, lambda: get(world, node, key, quorum))

@@ -157,20 +157,24 @@ class Visitors:
             self._read(key, mine, result)
         elif change.step != "touch":
             world.trace.note(f"{what} over {change.saw and sorted(change.saw)}, ttl {asked.ttl_s}")
-            mine.gone |= change.saw or set()
-            if change.step == "put" and not _keeps_siblings(key):
-                mine.gone |= mine.values | ({mine.own.value} if mine.own else set())
+            if change.is_safe:  # a token promises nothing for a write whose only disk is lost
+                mine.gone |= change.saw or set()
+                if change.step == "put" and not _keeps_siblings(key):
+                    mine.gone |= mine.values | ({mine.own.value} if mine.own else set())
             mine.own = change if change.step == "put" else None
         return token
 
     def _read(self, key: str, mine: _Known, view) -> None:
         values = _bodies(view.state)
         stale = {value.body.decode() for _, value in view.values} & mine.gone
-        if mine.own and mine.own.value not in values and self._must_stay(key, mine.own):
-            stale.add(f"not {mine.own.value}")
-        if stale and not self._copies_may_go:
+        own = mine.own
+        if own and own.is_safe and own.value not in values and self._must_stay(key, own):
+            stale.add(f"not {own.value}")
+        if stale:
             self.violations.append(Violation(rule="session", key=key, text=f"{sorted(stale)}"))
-        if self._visits.with_token:  # only then does a read show all that the one before did
+        # With a token, a read shows all that the one before did, unless only a lost disk had that.
+        is_kept = not self._copies_may_go or all(one.is_safe for one in self._changes[key])
+        if self._visits.with_token and is_kept:
             mine.gone |= {one.value for one in self._lasting(key)} & mine.values - values
         mine.context, mine.values = view.state.context(), values
 

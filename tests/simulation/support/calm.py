@@ -1,0 +1,26 @@
+"""Requests in the calm at the end of a world, which must be answered."""
+
+import asyncio
+
+from dynamo.errors import DynamoError
+
+TRIES_MAX = 10
+"""One may meet a spike of latency, or a slow disk."""
+
+PAUSE_S = 1.0
+
+
+async def ask_patiently(world, what, request):
+    """The result of `request()`; None if it fails again and again."""
+    for _ in range(TRIES_MAX):
+        try:
+            return await request()
+        except DynamoError as error:
+            world.trace.note(f"in the calm, {what} fails: {error!r}")
+            await asyncio.sleep(PAUSE_S)
+    return None
+
+
+def count_primaries(world, key):
+    """A key's `n_val`, or the number of members if fewer are left."""
+    return min(next(world.running()).properties.of(key[:2]).n_val, len(world.names))
