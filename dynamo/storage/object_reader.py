@@ -158,6 +158,10 @@ class ObjectReader:
         """Whether any record was found lost, and not replaced since."""
         return bool(self._lost)
 
+    def partitions_with_lost(self) -> list[int]:
+        """The partitions that have such a record, in order. A damaged key may name any number."""
+        return sorted({int.from_bytes(lost[:PARTITION_BYTES]) for lost in self._lost})
+
     def _is_lost(self, storage_key: bytes) -> bool:
         at = bisect_left(self._lost, storage_key)
         return at < len(self._lost) and self._lost[at] == storage_key

@@ -383,7 +383,9 @@ class ObjectStore(ObjectReader):
 
     def drop_lost(self, start: bytes, stop: bytes, on_done: OnCommit) -> None:
         """Like `drop`, for the lost records of a range that no replica will repair."""
-        lost = self._lost[bisect_left(self._lost, start) : bisect_left(self._lost, stop)]
+        end = bisect_left(self._lost, stop) if stop else None
+        within = self._lost[bisect_left(self._lost, start) : end]
+        lost = [storage_key for storage_key in within if storage_key not in self._pending]
         # Their digests and any truncated keys are unknown, so `_mark_suspect` repairs the index.
         changes = [
             ObjectChange(storage_key, storage_key[PARTITION_BYTES:], UNREAD, b"", 1)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ from dynamo.core.reports.divergence import Divergence
 from dynamo.core.siblings import EMPTY, Context
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
-from dynamo.node.calls import Send
+from dynamo.node.calls import Send, committed
 from dynamo.node.node import Node
 from dynamo.node.sync import orphans
 from dynamo.storage.engine import Table
@@ -367,6 +368,47 @@ def test_a_node_tells_of_its_orphans_until_the_last_is_dropped():
         assert gauge.read() > 0
         await until(lambda: gauge.read() == 0, within_s=30)
         assert not any(world.node("n1").stores.objects.get(encode_key(key)) for key in names)
+
+    in_world(1, FOUR, scenario)
+
+
+async def damaged_orphan(world):
+    """A key of which n1 is no replica, and has found its record damaged."""
+    await world.start_all()
+    node = world.node("n1")
+    key = next(key for key in keys(50) if "n1" not in primaries(node, key, 3))
+    await world.call("n1", lambda node: hold(node, [key]))
+    objects = node.stores.objects
+    world.corrupt("n1", Table.OBJECTS, objects.storage_key(encode_key(key)), world.rng("rot"))
+    await world.call("n1", lambda _: read(objects, key))
+    assert objects.has_lost
+    return key
+
+
+async def read(objects, key):
+    return objects.get(encode_key(key))
+
+
+def test_a_damaged_orphan_is_dropped_since_no_replica_will_repair_it():
+    async def scenario(world):
+        await damaged_orphan(world)
+        await until(lambda: not world.node("n1").stores.objects.has_lost, within_s=60)
+        assert not world.machines["n1"].disk.scan(Table.OBJECTS, b"", None, 1)
+
+    in_world(1, FOUR, scenario)
+
+
+def test_a_write_that_is_replacing_a_damaged_orphan_is_not_dropped_with_it():
+    async def write_and_drop(node, key):
+        writing = asyncio.ensure_future(hold(node, [key]))
+        await asyncio.sleep(0)
+        await committed(partial(node.stores.objects.drop_lost, b"", b"\xff"))
+        await writing
+        return await read(node.stores.objects, key)
+
+    async def scenario(world):
+        key = await damaged_orphan(world)
+        assert await world.call("n1", lambda node: write_and_drop(node, key))
 
     in_world(1, FOUR, scenario)
 

@@ -16,10 +16,11 @@ been made a moment before these had them (`core/backups.py`).
 """
 
 import asyncio
+import contextlib
 import logging
 from collections import deque
 from collections.abc import Mapping, Sequence
-from functools import reduce
+from functools import partial, reduce
 from operator import xor
 
 from dynamo.core.ids import NodeId
@@ -133,6 +134,18 @@ class Orphans(Part):
         if not obstacle and (left := [p for p, n in self.found() if self._is_due(p, n)]):
             obstacle = self._refusal or f"holds damaged keys of partition {left[0]}"
         self.obstacle = obstacle
+        with contextlib.suppress(DynamoError):  # the next round tries again
+            await self._drop_lost()
+
+    async def _drop_lost(self) -> None:
+        """Drop the orphans whose records are lost: they cannot be sent, and nobody repairs them."""
+        for partition in self._objects.partitions_with_lost():
+            ring = self._view.ring
+            if ring.placement is None or partition >= ring.partitions:
+                return
+            if self._is_due(partition, ring.placement.n_max):
+                bounds = range_of(partition_prefix(partition))
+                await committed(partial(self._objects.drop_lost, *bounds))
 
     def found(self) -> list[tuple[int, int]]:
         """The pairs of partition and `n_val` in which this node may hold keys as a non-replica."""
