@@ -111,7 +111,11 @@ class Datatypes:
             content = object_in([value for _, value in view.values], view.now_ms)
         at_ms = None if content is None else content.expires_at_ms
         return DatatypeView(
-            content, view.state.seen(), self._left_ms(at_ms), view.is_from_stand_ins, selected
+            content,
+            view.state.version_vector(),
+            self._left_ms(at_ms),
+            view.is_from_stand_ins,
+            selected,
         )
 
     def orders_reads(self, key: Key) -> bool:

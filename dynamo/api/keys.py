@@ -174,7 +174,7 @@ class _MultiKeyRun(Generic[_T]):
             raise DeadlineExceeded(definite=True)
         work = self._work(at, left_s)
         if isinstance(work, KeyRequest):
-            work.is_timed, work.turns = at % AT_ONCE_MAX == 0, self._slow_read_slots
+            work.is_timed, work.read_semaphore = at % AT_ONCE_MAX == 0, self._slow_read_slots
             if len(lane) > 1 and self._join is not None and type(work) is UpdateRequest:
                 work = self._join(work, reversed(lane), left_s)
             work.owner = asyncio.current_task()

@@ -192,7 +192,7 @@ class Objects:
                 request.conflicts,
                 self._sure_ms,
                 not request.primaries,
-                request.seen,
+                request.query_results,
                 self._key_hash_for(request.key),
             )
         if request.size_bytes > VALUE_BYTES and any(
@@ -211,14 +211,18 @@ class Objects:
 
     async def _read_uncounted(self, request: KeyRequest[Any]) -> ObjectView:
         seen = request.state, request.conflicts, self._sure_ms, not request.primaries
-        if request.seen is not None or request.size_bytes <= VALUE_BYTES:
-            return view_of(*seen, request.seen, self._key_hash_for(request.key))
+        if request.query_results is not None or request.size_bytes <= VALUE_BYTES:
+            return view_of(*seen, request.query_results, self._key_hash_for(request.key))
         return await view_in_steps(*seen, self._key_hash_for(request.key))
 
     def content_in(self, request: KeyRequest[Any]) -> Content | None:
         """The data type content that a finished `read` found, or None. Counts a hit or a miss."""
         values = values_of(request.state)
-        content = content_now(values, self._sure_ms) if request.seen is None else request.seen.found
+        content = (
+            content_now(values, self._sure_ms)
+            if request.query_results is None
+            else request.query_results.found
+        )
         if request.size_bytes > VALUE_BYTES and len(values[0].body) > VALUE_BYTES:
             self._large_reads.remember_large(request.key)
         if content is not None:
@@ -385,7 +389,9 @@ class Objects:
                 )
 
         def make_result(request: KeyRequest[Any]) -> ObjectView:
-            size_bytes = request.size_bytes + (request.seen.size_bytes if request.seen else 0)
+            size_bytes = request.size_bytes + (
+                request.query_results.size_bytes if request.query_results else 0
+            )
             take(sizes_bytes.setdefault(request.key.key, size_bytes), _ANSWER_SLACK_BYTES)
             return self._count_read(request)
 

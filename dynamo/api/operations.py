@@ -185,7 +185,7 @@ class Operations:
         self, memory: AnswerMemory | None, request: KeyRequest[Any]
     ) -> Sequence[Outcome]:
         content = self._objects.content_in(request)
-        seen = request.seen or ReadResult(content)
+        seen = request.query_results or ReadResult(content)
         if memory is not None and content is not None:
             memory.add(_decoded_bytes(content, seen, request.size_bytes))
         return (seen,)

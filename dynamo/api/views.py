@@ -46,7 +46,7 @@ class ObjectView(msgspec.Struct, frozen=True):
     def is_version(self, context: Context) -> bool:
         """Whether a context names exactly this version. A tombstone is a version, too."""
         # Accept the shortened context, and the full one that older releases gave to clients.
-        return bool(self.values) and context in (self.state.context(), self.state.seen())
+        return bool(self.values) and context in (self.state.context(), self.state.version_vector())
 
 
 def view_of(

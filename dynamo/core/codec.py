@@ -6,7 +6,7 @@ clock can be read without the values (Dynamo §4.4, §4.7):
     siblings   u32 length of the clock | clock | per live value: u32 length, value
     clock      per actor, sorted: actor (8 bytes) | counter (u64) | live values (u32)
     context    version (1 byte) | per actor, sorted: actor (8 bytes) | counter (u64) | CRC-32
-               version 1 names all actors, version 2 only the actors of live values (`Heads`)
+               version 1 names all actors, version 2 only the actors of live values (`ShortContext`)
                version 3 (feature level 5): a hash of the key (8 bytes), then version 1 or 2
     value      u32 length of the head | head (msgpack) | state of a data type | body
     head       content type, encoding, metadata, links, indexes, time, deleted; a value that expires
@@ -49,7 +49,15 @@ from dynamo.core.compression import (
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.packed_items import items_in
 from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import EMPTY, Clock, Context, Encoded, Entry, Heads, Siblings
+from dynamo.core.siblings import (
+    EMPTY,
+    Context,
+    DottedVersionVector,
+    Encoded,
+    Entry,
+    ShortContext,
+    Siblings,
+)
 from dynamo.core.values import TOUCH_TYPE, VALUE_ENTRIES_MAX, Link, Value, make_value
 from dynamo.errors import BadRequest, CodecError
 
@@ -255,7 +263,7 @@ def highest_counter(clocks: Iterable[bytes], actor: Actor) -> int:
     return max([counter for one, counter, _ in entries if one == actor], default=0)
 
 
-def decode_clock(clock: bytes) -> Clock:
+def decode_clock(clock: bytes) -> DottedVersionVector:
     """Decode a clock returned by `clock_of`.
 
     Raises:
@@ -271,7 +279,7 @@ def decode_clock(clock: bytes) -> Clock:
             entries[actor] = (counter, counter - live)
     except struct.error as error:
         raise CodecError(f"a clock of {len(clock)} bytes") from error
-    return Clock(entries=entries)
+    return DottedVersionVector(entries=entries)
 
 
 def supersedes(newer: bytes, held: bytes) -> bool:
@@ -484,7 +492,7 @@ class BoundContext(dict[Actor, int]):
 
 def encode_context(context: Context) -> bytes:
     """A context as opaque bytes for a client, which returns them unchanged."""
-    version = _HEADS if isinstance(context, Heads) else _WHOLE
+    version = _HEADS if isinstance(context, ShortContext) else _WHOLE
     payload = version + b"".join(starmap(_CONTEXT_ENTRY.pack, sorted(context.items())))
     return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
 
@@ -541,7 +549,7 @@ def decode_context(data: bytes) -> dict[Actor, int]:
         context[Actor(actor)] = counter
         before = actor
     if version == _HEADS:
-        context = Heads(context)
+        context = ShortContext(context)
     return BoundContext(context, key_hash) if key_hash else context
 
 

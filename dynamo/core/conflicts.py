@@ -94,8 +94,8 @@ def apply_policy(
     if conflicts is Conflicts.SIBLINGS:
         return value, context
     if conflicts is Conflicts.LAST_WRITE_WINS:
-        value = _raised_above(held, value)
-    return value, join_contexts(held.seen(), context)
+        value = _with_later_timestamp(held, value)
+    return value, join_contexts(held.version_vector(), context)
 
 
 def visible_values(state: Siblings, conflicts: Conflicts) -> list[tuple[Dot, Value]]:
@@ -186,7 +186,7 @@ def liveness(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
     return Liveness.UNSETTLED if is_mixed else Liveness.LIVE
 
 
-def _raised_above(state: Siblings, value: bytes) -> bytes:
+def _with_later_timestamp(state: Siblings, value: bytes) -> bytes:
     """`value` with a time later than that of any value in `state`."""
     if not len(state):
         return value

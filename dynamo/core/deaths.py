@@ -93,7 +93,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
         stamps = {version.stamp for version in versions}
         has_one = len(stamps) == 1 and len(versions) == len(values)
         stamp = stamps.pop() if has_one else inherited_stamps(stamps)
-        version = Version(state.seen(), level=4 if ended else 2, ended=ended, stamp=stamp)
+        version = Version(state.version_vector(), level=4 if ended else 2, ended=ended, stamp=stamp)
         return encode_value(to_value(version, at_ms))
     policies = {value.policy for value in values}
     policy = next((one for one in (Conflicts.LATEST, Conflicts.SIBLINGS) if one in policies), None)

@@ -20,8 +20,8 @@ A bucket's current generation is gossiped (a *fact*), and the highest wins. No s
 3. By 1 and 2, a request that begins after the flush's answer cannot meet its quorum before its
    coordinator knows of the flush, however long the coordinator was down.
 4. If a request's generation is flushed before the request ends, it is retried in the current one
-   (`node/requests/flushed.py`). So it neither returns nor writes a key of a flushed generation. A
-   linearizable update is not retried once it has its stamp (`core/stamps.py`), since others may
+   (`node/requests/flush_retry.py`). So it neither returns nor writes a key of a flushed generation.
+   A linearizable update is not retried once it has its stamp (`core/stamps.py`), since others may
    have seen it. It gets no stamp if its coordinator knows of the flush when its read ends, so by 3
    a stamped update comes before the flush.
 5. A flush first learns the generation from a flush quorum, and takes the next one. That quorum

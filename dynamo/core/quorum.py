@@ -20,7 +20,7 @@ class WriteQuorum:
         dw: nodes that must have it on disk. Replicas acknowledge only durable writes, so the same
             replies count for `w` and `dw`.
         node_confirms: distinct machines that must have stored it. Where each has one node, the same
-            replies count again; otherwise see `needs.py`.
+            replies count again; otherwise see `quorum_requirements.py`.
         sloppy: stand-ins may replace unreachable primaries.
     """
 

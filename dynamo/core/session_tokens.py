@@ -18,7 +18,7 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from dynamo.core.codec import decode_context, encode_context
-from dynamo.core.siblings import Clock, Context, Heads, join_contexts
+from dynamo.core.siblings import Context, DottedVersionVector, ShortContext, join_contexts
 from dynamo.errors import BadRequest, CodecError
 
 NEW: Final = "new"
@@ -33,7 +33,7 @@ Above it the oldest keys are left out, but never the newest.
 """
 
 WHOLE_ACTORS_MAX: Final = 4
-"""A context with more actors keeps only those of live values (`Heads`), so 16 keys fit a token."""
+"""A context with more actors becomes a `ShortContext`, so 16 keys fit a token."""
 
 ACTORS_MAX: Final = 1024
 """The most actors of one key in all tokens of a request. Genuine tokens have one per sibling."""
@@ -67,10 +67,10 @@ class SessionEntry(NamedTuple):
                 return self if self.home else other
             return max(self, other, key=lambda entry: entry.primaries)
         both = join_contexts(self.context, other.context)
-        is_short = isinstance(self.context, Heads) or isinstance(other.context, Heads)
+        is_short = isinstance(self.context, ShortContext) or isinstance(other.context, ShortContext)
         home = self.home if self.home == other.home else b""
         return SessionEntry(
-            Heads(both) if is_short else both, min(self.primaries, other.primaries), home
+            ShortContext(both) if is_short else both, min(self.primaries, other.primaries), home
         )
 
 
@@ -89,7 +89,9 @@ class SessionState:
         entry = self.entry(key)
         return context if entry is None else entry.join(SessionEntry(context, 0)).context
 
-    def read(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
+    def read(
+        self, key: bytes, clock: DottedVersionVector, primaries: int, home: bytes = b""
+    ) -> None:
         """Record a read. Its state must include every write of the session that still exists."""
         before = self._entries.pop(_hash(key), None)
         if clock.entries:
@@ -98,7 +100,9 @@ class SessionState:
                 entry = entry.join(before)
             self._entries[_hash(key)] = entry
 
-    def record_write(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
+    def record_write(
+        self, key: bytes, clock: DottedVersionVector, primaries: int, home: bytes = b""
+    ) -> None:
         """Record a write, given the clock of the coordinator's state after it."""
         before = self._entries.pop(_hash(key), None)
         entry = SessionEntry(_context_of(clock), primaries, home)
@@ -150,11 +154,11 @@ def _hash(key: bytes) -> bytes:
     return blake2b(key, digest_size=_HASH_BYTES).digest()
 
 
-def _context_of(clock: Clock) -> Context:
+def _context_of(clock: DottedVersionVector) -> Context:
     entries = clock.entries.items()
     if len(entries) <= WHOLE_ACTORS_MAX:
         return {actor: seen for actor, (seen, _) in entries}
-    return Heads({actor: seen for actor, (seen, gone) in entries if seen > gone})
+    return ShortContext({actor: seen for actor, (seen, gone) in entries if seen > gone})
 
 
 def _entries_in(token: str) -> list[tuple[bytes, SessionEntry]]:

@@ -27,17 +27,17 @@ Context = Mapping[Actor, int]
 """The dots that a client has seen: per actor, all up to and including this counter."""
 
 WHOLE_CONTEXT_ACTORS_MAX = 256
-"""The most actors in a full context. Above this, a client gets the shorter `Heads` form.
+"""The most actors in a full context. Above this, a client gets the shorter `ShortContext` form.
 
 256 actors take 5.5 KB in a header, and many clients and proxies accept at most 8 KiB.
 """
 
 
-class Heads(dict[Actor, int]):
+class ShortContext(dict[Actor, int]):
     """A context with only the actors of live values, and the newest dot of each.
 
     These are the heads of the key's history: a client that has seen them has also seen every dot
-    that is left out. `node/requests/writes/whole_contexts.py` adds those dots before a write.
+    that is left out. `node/requests/writes/context_expansion.py` adds those dots before a write.
     """
 
     __slots__ = ()
@@ -76,19 +76,23 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
         """Whether no dot was ever seen."""
         return not self.entries
 
-    def seen(self) -> Context:
+    def version_vector(self) -> Context:
         """The version vector of all dots seen, whether their values are live or replaced."""
         return {actor: counter for actor, (counter, _) in self.entries.items()}
+
+    seen = version_vector
 
     def context(self) -> Context:
         """The context for a client that receives this state."""
         if len(self.entries) <= WHOLE_CONTEXT_ACTORS_MAX:
-            return self.seen()
-        return Heads({actor: counter for actor, (counter, live) in self.entries.items() if live})
+            return self.version_vector()
+        return ShortContext(
+            {actor: counter for actor, (counter, live) in self.entries.items() if live}
+        )
 
-    def clock(self) -> "Clock":
+    def clock(self) -> "DottedVersionVector":
         """This state without the values."""
-        return Clock(
+        return DottedVersionVector(
             entries={a: (counter, counter - len(v)) for a, (counter, v) in self.entries.items()}
         )
 
@@ -164,13 +168,14 @@ EMPTY = Siblings(entries={})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Clock:
+class DottedVersionVector:
     """A state without its values, enough to compare replicas.
 
     A coordinator has the merged state `mine` and only the clock `theirs` of another replica:
 
         theirs.missing_from(mine.clock())   not 0: fetch that replica's values
-        mine.supersede(theirs.gone())       drops what that replica knows to be gone; if nothing was
+        mine.supersede(theirs.superseded_dots())
+                                            drops what that replica knows to be gone; if nothing was
                                             missing, the result equals a merge with its whole state
         theirs.covers(mine.clock())         False: that replica is behind and needs read repair
 
@@ -180,15 +185,15 @@ class Clock:
 
     entries: Mapping[Actor, tuple[int, int]]
 
-    def merge(self, other: "Clock") -> "Clock":
+    def merge(self, other: "DottedVersionVector") -> "DottedVersionVector":
         """The clock of the merge of both states."""
         merged = dict(self.entries)
         for actor, (counter, gone) in other.entries.items():
             ours = merged.get(actor, (0, 0))
             merged[actor] = (max(ours[0], counter), max(ours[1], gone))
-        return Clock(entries=merged)
+        return DottedVersionVector(entries=merged)
 
-    def gone(self) -> Context:
+    def superseded_dots(self) -> Context:
         """The dots that were seen and are not live any more."""
         return {actor: gone for actor, (_, gone) in self.entries.items() if gone}
 
@@ -198,7 +203,7 @@ class Clock:
             counter <= self.entries.get(actor, (0, 0))[0] for actor, counter in context.items()
         )
 
-    def covers(self, other: "Clock") -> bool:
+    def covers(self, other: "DottedVersionVector") -> bool:
         """Whether merging the other state into this one would change nothing."""
         mine = self.entries
         for actor, (counter, gone) in other.entries.items():
@@ -207,7 +212,7 @@ class Clock:
                 return False
         return True
 
-    def missing_from(self, other: "Clock") -> int:
+    def missing_from(self, other: "DottedVersionVector") -> int:
         """The number of dots that are live here and unseen by the other.
 
         Returns a count because a peer's clock may claim more dots than memory can hold.

@@ -1,4 +1,4 @@
-"""Counts the replies to a request against its quorum requirements (`needs.py`).
+"""Counts the replies to a request against its quorum requirements (`quorum_requirements.py`).
 
 A verdict is *pending*, *met* or *lost*. A request is lost as soon as success from every silent node
 would still be too few, so it fails at once and not at its deadline.
@@ -8,8 +8,14 @@ import enum
 from collections.abc import Iterable, Mapping, Sequence, Set
 
 from dynamo.core.ids import NodeId
-from dynamo.core.needs import Need, Sets, Shortfall, Slots, needs_of
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorum_requirements import (
+    QuorumRequirement,
+    Sets,
+    Shortfall,
+    Slots,
+    requirements_of,
+)
 
 
 class QuorumVerdict(enum.Enum):
@@ -36,7 +42,9 @@ class Tally:
     ) -> None:
         """Count replies from `slots`. `sets` and `machines` come from the preference list."""
         self._stands_in_for = dict(slots)
-        self._needs = needs_of(quorum, self._stands_in_for.items(), sets, machines or {})
+        self._requirements = requirements_of(
+            quorum, self._stands_in_for.items(), sets, machines or {}
+        )
         self._waiting = set(self._stands_in_for)
         self.good: set[NodeId] = set()
 
@@ -56,14 +64,14 @@ class Tally:
         self.good.discard(node)
 
     @property
-    def settled(self) -> bool:
+    def all_replied(self) -> bool:
         """Whether every node that was asked has answered."""
         return not self._waiting
 
     @property
     def verdict(self) -> QuorumVerdict:
         """Whether the quorum is pending, met or lost, given the replies so far."""
-        return self._verdict(self._needs)
+        return self._verdict(self._requirements)
 
     def shortfall(self, *, before_sending: bool = False) -> Shortfall:
         """The first unmet requirement in the replica set that has lost its quorum.
@@ -72,35 +80,45 @@ class Tally:
             before_sending: nothing was sent yet, so count the nodes that could be asked.
         """
         lost = next(
-            (n for n in self._needs if self._verdict([n]) is QuorumVerdict.LOST), self._needs[0]
+            (n for n in self._requirements if self._verdict([n]) is QuorumVerdict.LOST),
+            self._requirements[0],
         )
-        for need in self._needs:
-            nodes = self._waiting | self.good if before_sending else self._answered(need)
-            got = need.got(nodes, self._stands_in_for)
-            if got < need.count and (need.among, need.machines) == (lost.among, lost.machines):
+        for requirement in self._requirements:
+            nodes = self._waiting | self.good if before_sending else self._answered(requirement)
+            got = requirement.count_acks(nodes, self._stands_in_for)
+            if got < requirement.count and (requirement.among, requirement.machines) == (
+                lost.among,
+                lost.machines,
+            ):
                 break
-        return Shortfall(need.what, need.count, got)
+        return Shortfall(requirement.what, requirement.count, got)
 
-    def _verdict(self, needs: Iterable[Need]) -> QuorumVerdict:
+    def _verdict(self, requirements: Iterable[QuorumRequirement]) -> QuorumVerdict:
         verdict = QuorumVerdict.MET
-        for need in needs:
-            if need.got(self._counted_nodes(need), self._stands_in_for) < need.count:
-                if need.got(self._possible(need), self._stands_in_for) < need.count:
+        for requirement in requirements:
+            if (
+                requirement.count_acks(self._counted_nodes(requirement), self._stands_in_for)
+                < requirement.count
+            ):
+                if (
+                    requirement.count_acks(self._possible(requirement), self._stands_in_for)
+                    < requirement.count
+                ):
                     return QuorumVerdict.LOST
                 verdict = QuorumVerdict.PENDING
         return verdict
 
-    def _answered(self, _need: Need) -> Set[NodeId]:
+    def _answered(self, _requirement: QuorumRequirement) -> Set[NodeId]:
         """The nodes whose answers may count towards a requirement."""
         return self.good
 
-    def _counted_nodes(self, _need: Need) -> Set[NodeId]:
+    def _counted_nodes(self, _requirement: QuorumRequirement) -> Set[NodeId]:
         """The nodes whose answers already count, whatever the others will reply."""
         return self.good
 
-    def _possible(self, need: Need) -> Set[NodeId]:
+    def _possible(self, requirement: QuorumRequirement) -> Set[NodeId]:
         """The nodes that would count if every outstanding request succeeded."""
-        return self._waiting | self._answered(need)
+        return self._waiting | self._answered(requirement)
 
     def _in(self, among: Set[NodeId] | None, nodes: Set[NodeId]) -> Set[NodeId]:
         """Those `nodes` that are in the replica set `among`, or stand in for one of it."""
@@ -132,11 +150,13 @@ class ReadTally(Tally):
     ) -> None:
         super().__init__(quorum, slots, sets, machines)
         self._quorum = quorum
-        self._judges = judges = self._needs[0].among
-        self._needs_of_judges = [
-            one for one in self._needs if one.among is judges and not one.machines
+        self._judges = judges = self._requirements[0].among
+        self._requirements_of_judges = [
+            one for one in self._requirements if one.among is judges and not one.machines
         ]
-        self._others: Sequence[Need] = self._needs[len(self._needs_of_judges) :]
+        self._others: Sequence[QuorumRequirement] = self._requirements[
+            len(self._requirements_of_judges) :
+        ]
         self._missing: set[NodeId] = set()
         self._failed: set[NodeId] = set()
 
@@ -158,7 +178,7 @@ class ReadTally(Tally):
     @property
     def verdict(self) -> QuorumVerdict:
         """Whether the read quorum is pending, met or lost, given the replies so far."""
-        judged, others = self._verdict(self._needs_of_judges), self._verdict(self._others)
+        judged, others = self._verdict(self._requirements_of_judges), self._verdict(self._others)
         if judged is QuorumVerdict.PENDING and self._quorum.basic_quorum:
             against = self._not_found() | self._in(self._judges, self._failed)
             if len(against) > (len(self._judges or ()) or self._quorum.n) // 2:
@@ -190,19 +210,19 @@ class ReadTally(Tally):
         """Whether a replica's "not found" went uncounted, and none in its set failed."""
         return bool(self._not_found()) and not self._in(self._judges, self._failed)
 
-    def _answered(self, need: Need) -> Set[NodeId]:
-        if self._missing and (self._quorum.notfound_ok or need in self._others):
+    def _answered(self, requirement: QuorumRequirement) -> Set[NodeId]:
+        if self._missing and (self._quorum.notfound_ok or requirement in self._others):
             return self.good | self._missing
         return self.good
 
-    def _counted_nodes(self, need: Need) -> Set[NodeId]:
-        nodes = self._answered(need)
-        if nodes is not self.good and self._primaries(self._in(need.among, self._waiting)):
+    def _counted_nodes(self, requirement: QuorumRequirement) -> Set[NodeId]:
+        nodes = self._answered(requirement)
+        if nodes is not self.good and self._primaries(self._in(requirement.among, self._waiting)):
             return self.good | self._primaries(self._missing)
         return nodes
 
-    def _possible(self, need: Need) -> Set[NodeId]:
-        judges, nodes = self._judges, super()._possible(need)
+    def _possible(self, requirement: QuorumRequirement) -> Set[NodeId]:
+        judges, nodes = self._judges, super()._possible(requirement)
         # Wait for the last answer, to distinguish a missing key from one on too few nodes.
         is_open = self._has_uncounted_not_found() and not self._in(judges, self.good)
         if is_open and self._in(judges, self._waiting) and not self._quorum.basic_quorum:

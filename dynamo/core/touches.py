@@ -77,7 +77,7 @@ def state_after_touch(
         if not value.deleted
     }
     writers = {dot.actor for dot in values}
-    touches = {one: seen for one, seen in state.seen().items() if one not in writers}
+    touches = {one: seen for one, seen in state.version_vector().items() if one not in writers}
     made = encode_value(replace(asked, body=encode_instants(instants)))
     return state.write(_touch_actor(state, actor, minted_count), made, touches, minted_count)
 

@@ -8,7 +8,7 @@ from typing import Protocol, TypeVar
 
 from dynamo.core.codec import decode_clock
 from dynamo.core.ids import NodeId
-from dynamo.core.siblings import Clock
+from dynamo.core.siblings import DottedVersionVector
 from dynamo.errors import Corrupted, DynamoError, StorageError
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Done, R, Request
@@ -65,13 +65,13 @@ async def committed(begin: Callable[[OnCommit], None]) -> None:
     checked(await ended)
 
 
-def held_clock(data: bytes) -> Clock:
+def held_clock(data: bytes) -> DottedVersionVector:
     """Decode the answer to a request for the clock of a key; empty if the key is missing.
 
     Raises:
         CodecError: it does not decode.
     """
-    return decode_clock(data) if data != MISSING else Clock(entries={})
+    return decode_clock(data) if data != MISSING else DottedVersionVector(entries={})
 
 
 async def has(send: Send, node: NodeId, key: bytes, clock: bytes, timeout_s: float) -> bool:

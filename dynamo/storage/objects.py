@@ -279,7 +279,7 @@ class ObjectStore(ObjectReader):
 
     def _check_own_dots(self, theirs: Siblings, ours: Siblings) -> None:
         counter, live = theirs.entries.get(actor := self.minter.actor, (0, ()))
-        if live and counter > ours.seen().get(actor, 0):
+        if live and counter > ours.version_vector().get(actor, 0):
             # Only a restore brings back this actor's dot. Its next dots may be in use too.
             self.minter.renew()
 

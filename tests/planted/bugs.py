@@ -24,7 +24,7 @@ from dynamo.core.codec import decode_value
 from dynamo.core.deaths import is_dead
 from dynamo.core.ids import ACTOR_BYTES, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.siblings import EMPTY, Context, Heads, Siblings
+from dynamo.core.siblings import EMPTY, Context, ShortContext, Siblings
 from dynamo.errors import QuorumError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
@@ -37,8 +37,8 @@ from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.reads import read_repair
 from dynamo.node.requests.writes import version_generator as minting
 from dynamo.node.requests.writes import write as writes
+from dynamo.node.requests.writes.context_expansion import ContextExpander
 from dynamo.node.requests.writes.version_generator import VersionGenerator
-from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stores.stores import Stores
 from dynamo.node.sync import comparison
@@ -263,7 +263,7 @@ def ignores_contexts() -> Iterator[None]:
 @contextmanager
 def names_every_actor_in_contexts() -> Iterator[None]:
     """A context grows with every restart of a coordinator, until it fits no header."""
-    with replaced(Siblings, "context", lambda _: Siblings.seen):
+    with replaced(Siblings, "context", lambda _: Siblings.version_vector):
         yield
 
 
@@ -272,12 +272,12 @@ def forgets_what_heads_replaced() -> Iterator[None]:
     """A context that names only the heads of a key's history covers no more than these."""
 
     def wrong(_: Wrong) -> Wrong:
-        async def whole(_it: object, _key: bytes, heads: Heads, *_: object) -> Context:
+        async def expand(_it: object, _key: bytes, heads: ShortContext, *_: object) -> Context:
             return dict(heads)
 
-        return whole
+        return expand
 
-    with replaced(WholeContexts, "whole", wrong):
+    with replaced(ContextExpander, "expand", wrong):
         yield
 
 
@@ -296,7 +296,10 @@ def calls_timeouts_definite() -> Iterator[None]:
     def always(_: Wrong) -> Wrong:
         return lambda minting, key, state: True
 
-    with replaced(writes, "QuorumError", wrong), replaced(VersionGenerator, "take_back", always):
+    with (
+        replaced(writes, "QuorumError", wrong),
+        replaced(VersionGenerator, "discard_unsent", always),
+    ):
         yield
 
 

@@ -22,7 +22,7 @@ from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.node.requests.writes import write_batches
-from dynamo.node.requests.writes.version_generator import Store
+from dynamo.node.requests.writes.version_generator import PutChange
 from dynamo.node.requests.writes.write import Write
 from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.rpc.messages.base import Done
@@ -106,11 +106,13 @@ def drops_every_500th_write() -> Iterator[None]:
         def begin(it: write_batches.WriteBatches, key_requests: list[Any]) -> None:
             nonlocal count
             for key_request in [
-                key_request for key_request in key_requests if isinstance(key_request.change, Store)
+                key_request
+                for key_request in key_requests
+                if isinstance(key_request.change, PutChange)
             ]:
                 count += 1
                 if not count % EVERY:
-                    key_request.attempt.written = it.writer.versions.detached(
+                    key_request.attempt.written = it.writer.versions.state_without_local_copy(
                         key_request.change, lambda encoded: None
                     )
                     it.writer.versions.forget(key_request.encoded)
@@ -192,7 +194,7 @@ def dates_writes_by_the_second() -> Iterator[None]:
 
     with (
         replaced(Coordinator, "put", wrong),
-        replaced(conflicts, "_raised_above", lambda _: lambda state, value: value),
+        replaced(conflicts, "_with_later_timestamp", lambda _: lambda state, value: value),
     ):
         yield
 

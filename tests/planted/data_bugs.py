@@ -3,7 +3,7 @@
 from contextlib import contextmanager
 from dataclasses import replace
 
-from dynamo.core import needs
+from dynamo.core import quorum_requirements
 from dynamo.core.codec import decode_siblings, decode_value, encode_siblings, encode_value
 from dynamo.core.siblings import Siblings
 from dynamo.node.calls import DONE
@@ -21,7 +21,7 @@ from tests.planted.replacing import replaced
 @contextmanager
 def joint_quorum_counts_the_union():
     """While a partition moves, any R or W nodes of both sets together are enough."""
-    with replaced(needs, "_counted", lambda _: lambda *_, **__: []):
+    with replaced(quorum_requirements, "_counted", lambda _: lambda *_, **__: []):
         yield
 
 
@@ -83,7 +83,10 @@ def hedge_answers_with_what_it_has():
 
     def wrong(right):
         def hedge(batches, key, *rest):
-            batches.decided([key]) if key.state is not None else right(batches, key, *rest)
+            if key.state is None:
+                right(batches, key, *rest)
+            else:
+                batches.finish_agreed_reads([key])
 
         return hedge
 

@@ -95,7 +95,7 @@ def touch_is_a_write() -> Iterator[None]:
     def touch(state, actor, floor, asked, _read, policy, now_ms):
         values = [one for _, one in conflicts.visible_values(state, policy) if one.is_alive(now_ms)]
         copy = replace(values[0], expires_at_ms=decode_value(asked).expires_at_ms)
-        return state.write(actor, encode_value(copy), state.seen(), floor)
+        return state.write(actor, encode_value(copy), state.version_vector(), floor)
 
     with replaced(touches, "state_after_touch", lambda _: touch):
         yield

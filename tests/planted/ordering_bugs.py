@@ -78,7 +78,13 @@ def own_copy_ignored():
         if key_request.attempt.term:
             key_request.attempt.term.last_stamps.clear()
         return held.merge(
-            right(it, key_request, EMPTY, actor, max(minted_count, held.seen().get(actor, 0)))
+            right(
+                it,
+                key_request,
+                EMPTY,
+                actor,
+                max(minted_count, held.version_vector().get(actor, 0)),
+            )
         )
 
     return _instead(Updater, "apply", apply)

@@ -178,7 +178,7 @@ def test_a_removal_waits_for_a_replica_that_has_seen_its_context():
         await split(world, ["n1"])
         with without_hints():
             await update(world, "n1", KEY, *ONE, Add(Kind.SET, (b"a", b"b")))
-        context = (await get(world, "n1", KEY, ONE[0])).seen()
+        context = (await get(world, "n1", KEY, ONE[0])).version_vector()
         with pytest.raises(DynamoError, match="context") as refused:
             await update(world, "n2", KEY, *ONE, Remove(Kind.SET, (b"a",)), context=context)
         assert refused.value.definite
@@ -202,7 +202,7 @@ def test_what_was_read_too_long_ago_is_not_written():
     async def scenario(world):
         await world.start_all()
         reads = world.node("n1").coordinator.batcher._reads
-        with replaced(reads, "_were_read", slow), pytest.raises(DeadlineExceeded):
+        with replaced(reads, "_on_reads_done", slow), pytest.raises(DeadlineExceeded):
             await update(world, "n1", KEY, *TWO, PLUS_ONE)
         assert not holders(world, KEY)
 

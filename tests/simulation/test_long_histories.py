@@ -15,7 +15,7 @@ from dynamo.config import ClusterConfig
 from dynamo.core import siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.siblings import Context, Heads
+from dynamo.core.siblings import Context, ShortContext
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries, unsettled
 from tests.simulation.support.scenario import in_world
@@ -74,7 +74,7 @@ async def miss_much(world: World) -> tuple[list[NodeId], Context]:
         context = (await get(world, first, KEY, READ)).context()
         await put(world, name, KEY, f"by {name}", STRICT, context=context)
     context = (await get(world, first, KEY, READ)).context()
-    assert isinstance(context, Heads)
+    assert isinstance(context, ShortContext)
     assert len(context) == 1
     await restart(world)
     return names, context

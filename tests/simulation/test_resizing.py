@@ -194,8 +194,8 @@ def test_such_a_listing_asks_the_new_replicas_about_keys_that_one_of_them_shows_
     keys = [Key(b"t", BUCKET if what == "keys" else name, name) for name in names]
     value, tombstone = (encode_value(Value(body=b"", deleted=gone)) for gone in (False, True))
     old = EMPTY.write(b"actor--a", value, {}, 0)
-    deleted = old.write(b"actor--a", tombstone, old.seen(), 0)
-    concurrent = old.write(b"actor--b", value, old.seen(), 0)
+    deleted = old.write(b"actor--a", tombstone, old.version_vector(), 0)
+    concurrent = old.write(b"actor--b", value, old.version_vector(), 0)
 
     async def scenario(world):
         async def resize(n):

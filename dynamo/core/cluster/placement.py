@@ -14,7 +14,7 @@ A partition that is queued for a later wave (`core/moves/waves.py`) has only O u
 The rule
 ========
 1. Joint quorum. While a partition moves, a write needs W replicas of O and W of M, and a read R of
-   O and R of M (`core/needs.py`).
+   O and R of M (`core/quorum_requirements.py`).
 2. Same epoch. Every request names the epoch that its coordinator knows. A replica that knows a
    later one, in which the sets of the partition changed, refuses. A replica that is behind learns
    the epoch first, on its disk. A refused request asks all nodes anew (`node/peers/epochs.py`).

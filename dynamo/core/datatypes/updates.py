@@ -152,7 +152,7 @@ def state_after_update(
         CodecError: a stored value is malformed.
     """
     values = [] if moment.stamping and moment.stamping.is_blind else values_of(state)
-    replaced, context = state.seen(), update.context
+    replaced, context = state.version_vector(), update.context
     found = _StateBefore(values, update, moment)
     if context and moment.deletes_win and update.operations == (Delete(),):
         # Under delete-wins, a delete removes everything, even writes in its context that have not

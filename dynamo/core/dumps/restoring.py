@@ -86,17 +86,23 @@ def restored(
     old, live = (_DecodedState.of(state, conflicts, now_ms, forest) for state in (dumped, held))
     if not old.shown:
         return "expired", None
-    if held.is_empty or (_covers(dumped.seen(), live.seen) and not _covers(live.seen, old.seen)):
+    if held.is_empty or (
+        _covers(dumped.version_vector(), live.seen) and not _covers(live.seen, old.seen)
+    ):
         keeps_dots = not is_own and dumped.clock().covers(held.clock())
         return "restored", dumped if keeps_dots else _replace_with_dumped(dumped, held)
     if not live.shown:
-        outcome: Outcome = "deleted" if undelete or _covers(held.seen(), old.seen) else "conflict"
-    elif _covers(held.seen() if is_own else live.seen, old.seen):
+        outcome: Outcome = (
+            "deleted" if undelete or _covers(held.version_vector(), old.seen) else "conflict"
+        )
+    elif _covers(held.version_vector() if is_own else live.seen, old.seen):
         if _is_later_state(old, live) or _is_contained(old, live):
             return "kept", held
         # The key was deleted (perhaps by FLUSHDB) and then created again. If it surely had the
         # dumped values before, they count as deleted, and not as a conflict.
-        had_them = not is_own or _covers(held.seen(), _replace_with_dumped(dumped, EMPTY).seen())
+        had_them = not is_own or _covers(
+            held.version_vector(), _replace_with_dumped(dumped, EMPTY).version_vector()
+        )
         outcome = "deleted" if had_them and not undelete else "conflict"
     elif _can_merge(old, live, conflicts, is_own=is_own):
         return "restored", _merged(dumped, held, is_own=is_own)
@@ -163,8 +169,8 @@ class _DecodedState(Struct, frozen=True):
         values = values_of(state)
         if not holds_datatype(state):
             shown = [one for _, one in visible_values(state, conflicts) if one.is_alive(now_ms)]
-            return _DecodedState(values, shown, None, state.seen())
-        content, seen = content_of(values, now_ms, forest), state.seen()
+            return _DecodedState(values, shown, None, state.version_vector())
+        content, seen = content_of(values, now_ms, forest), state.version_vector()
         shown = [one for one in values if content and one.is_alive(now_ms)]
         if all(one.datatype_state and not one.deleted for one in values):
             seen = reduce(join_contexts, [one.seen for one in versions_of(values)])
@@ -234,12 +240,12 @@ def _can_merge(
 
 def _merged(dumped: Siblings, held: Siblings, *, is_own: bool) -> Siblings:
     if is_own or not dumped.clock().missing_from(held.clock()):
-        return _with_new_dots(dumped, held.supersede(dumped.seen()))
+        return _with_new_dots(dumped, held.supersede(dumped.version_vector()))
     return held.merge(dumped)
 
 
 def _replace_with_dumped(dumped: Siblings, held: Siblings) -> Siblings:
-    return _with_new_dots(dumped, held.supersede(held.merge(dumped).seen()))
+    return _with_new_dots(dumped, held.supersede(held.merge(dumped).version_vector()))
 
 
 def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:

@@ -117,7 +117,7 @@ def _copy_fields(encoded: bytes, now_ms: int, names: ActorNames) -> dict[str, An
         "held": True,
         "digest": hashlib.blake2b(encoded, digest_size=16).hexdigest(),
         "context": encode_context(state.context()),
-        "clock": names.clock(state.seen()),
+        "clock": names.clock(state.version_vector()),
         "values": [
             HeldValue(
                 dot=f"{dot.actor.hex()}:{dot.counter}",

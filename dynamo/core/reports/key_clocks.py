@@ -44,4 +44,4 @@ def siblings_and_clock_of(
     shown, hidden = list[Sibling](), list[Sibling]()
     for dot in sorted(stored, key=lambda dot: (stored[dot].modified_at_ms, dot)):
         (shown if dot in visible else hidden).append(replace(stored[dot], named_dot=names.dot(dot)))
-    return shown, hidden, names.clock(state.seen())
+    return shown, hidden, names.clock(state.version_vector())

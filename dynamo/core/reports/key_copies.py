@@ -179,7 +179,9 @@ def excerpt_of(
     for dot, data in state.dots():
         value = touched.get(dot) or decode_value(data)
         siblings[dot.actor].append(_sibling(value, data, bytes_max, now_ms, chunks))
-    entries = [_ClockEntry(actor, seen, siblings[actor]) for actor, seen in state.seen().items()]
+    entries = [
+        _ClockEntry(actor, seen, siblings[actor]) for actor, seen in state.version_vector().items()
+    ]
     return Excerpt(hint_for, version_tag(clock_of(encoded)), entries)
 
 
@@ -275,7 +277,7 @@ def copies_of(
             version=excerpt.version,
             values=sum(not value.deleted for value in values),
             modified_at_ms=max((value.modified_at_ms for value in values), default=None),
-            clock=names.clock(excerpt.state().seen()),
+            clock=names.clock(excerpt.state().version_vector()),
             dots=[*map(names.dot, excerpt.siblings())],
         )
 
@@ -285,7 +287,7 @@ def copies_of(
         partition=partition,
         copies=sorted(copies, key=lambda one: rank.get(one.stands_in_for or one.node, len(rank))),
         siblings=[replace(known[dot], named_dot=names.dot(dot)) for _, dot in dots],
-        clock=names.clock(merged.seen()),
+        clock=names.clock(merged.version_vector()),
         allow_mult=conflicts is Conflicts.SIBLINGS,
         context=None if merged.is_empty else encode_context(merged.context()),
     )

@@ -68,10 +68,10 @@ from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.observers import Observers
 from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.reads.session_search import SessionSearch
+from dynamo.node.requests.writes.context_expansion import ContextExpander
 from dynamo.node.requests.writes.forwarded import ForwardedWrites
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.version_generator import VersionGenerator
-from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.sync.divergence import DivergenceChecker
 from dynamo.rpc.regions.wire import RegionWire
@@ -225,7 +225,7 @@ class Assembly(Foundation, ABC):
         writer = Writer(ctx, view, replica, senders, self._versions, hooks)
         observers = Observers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s)
         batcher = Batcher(ctx, view, time, replica, senders, reader, writer, observers)
-        contexts = WholeContexts(ctx.me, self.stores.known, senders.send)
+        contexts = ContextExpander(ctx.me, self.stores.known, senders.send)
         puts = PutSteps(ctx, view, batcher, writer, contexts)
         groups = UpdateGroups(ctx, view, batcher, observers)
         updates = UpdateSteps(

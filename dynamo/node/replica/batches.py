@@ -89,7 +89,7 @@ class BatchAnswers(Part):
         if self._objects.has_free_space:
             with suppress(DynamoError):
                 for key, stamp in zip(request.keys, request.stamps, strict=False):
-                    self._replica.check_condition(key, stamp)
+                    self._replica.check_ballot(key, stamp)
                 states = zip(request.keys, request.states, strict=True)
                 self._objects.merge_batch(states, lambda error: respond(self._outcome(error)))
                 if request.epoch == ANY_EPOCH and len(request.keys) >= _BACKLOG_KEYS_MIN:
@@ -120,7 +120,7 @@ class BatchAnswers(Part):
         for position, key in enumerate(request.keys):
             try:
                 if request.stamps:
-                    self._replica.check_condition(key, request.stamps[position])
+                    self._replica.check_ballot(key, request.stamps[position])
                 self._objects.merge(key, request.states[position], partial(ended, position))
             except DynamoError as error:
                 ended(position, error)

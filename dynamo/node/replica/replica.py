@@ -122,7 +122,7 @@ class Replica(Part):
             respond(self.outcome(error))
 
         self.check_takes_writes()
-        self.check_condition(request.key, request.stamp)
+        self.check_ballot(request.key, request.stamp)
         self._counters.vnode_puts += 1
         if request.stands_in_for:
             primary = _primary_of(request)
@@ -135,7 +135,7 @@ class Replica(Part):
             self.outcome(error)
             raise
 
-    def check_condition(self, key: bytes, condition: bytes) -> None:
+    def check_ballot(self, key: bytes, condition: bytes) -> None:
         """Raise if a write has a condition (its ordering stamp) that this replica must refuse."""
         if condition:
             self._conditions.check_write(key, condition)

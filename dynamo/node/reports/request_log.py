@@ -24,7 +24,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.replica.replica import Replica
-from dynamo.node.requests.observers import Notable
+from dynamo.node.requests.observers import SlowOrFailedRequest
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.messages.reports import REQUEST_ID_CHARS_MAX, LogRequest
 
@@ -93,7 +93,7 @@ class RequestLog(Part):
                 log.info("request", extra={**fields, "took_ms": took_ms, **outcome})
                 self._tell_replicas(request_id, key)
 
-    def on_notable(self, request: Notable) -> None:
+    def on_notable(self, request: SlowOrFailedRequest) -> None:
         """Log a slow or failed read or write."""
         message = "slow request" if request.error is None else "failed request"
         fields: dict[str, object] = {}

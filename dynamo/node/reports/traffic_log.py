@@ -14,7 +14,7 @@ from dynamo.core.reports.traffic import (
     NodeRequest,
     NodeTraffic,
 )
-from dynamo.node.requests.observers import SAMPLE_EVERY, Kind, Notable
+from dynamo.node.requests.observers import SAMPLE_EVERY, Kind, SlowOrFailedRequest
 
 KEPT_S: Final = 3600
 _WINDOW_S: Final = 30
@@ -64,7 +64,7 @@ class TrafficLog:
         window.samples += 1
         (window.gets if kind == "get" else window.puts).add(key)
 
-    def on_notable(self, request: Notable) -> None:
+    def on_notable(self, request: SlowOrFailedRequest) -> None:
         """Keep a slow or failed request."""
         error = None if request.error is None else str(request.error)[:_ERROR_CHARS_MAX]
         if request.error is not None and request.kind != "get" and not request.error.definite:

@@ -36,7 +36,7 @@ _GAPS = [*range(1, 2 * SAMPLE_EVERY)] * 32 + [SAMPLE_EVERY - 1]
 random.Random(0).shuffle(_GAPS)
 
 
-class Notable(NamedTuple):
+class SlowOrFailedRequest(NamedTuple):
     """A request that failed, or took at least `SLOW_S`.
 
     Attributes:
@@ -77,7 +77,7 @@ class Observers:
         self._reported_counts = [0, 0]
         self._gaps = cycle(_GAPS)
         self._until_sample = next(self._gaps)
-        self.on_notable: list[Callable[[Notable], None]] = []
+        self.on_notable: list[Callable[[SlowOrFailedRequest], None]] = []
         self.on_sample: list[Callable[[Key, Kind], None]] = []
 
     def began(self, requests: Sequence[AnyKeyRequest]) -> None:
@@ -137,14 +137,16 @@ class Observers:
         if error is not None and request.is_counted:
             self._stats.counters.reads_unmet += not isinstance(request, WriteRequest)
             self._stats.counters.writes_unmet += isinstance(request, WriteRequest)
-        if not (request.is_counted or (request.forwarded and request.account)) or not self.allows(
-            error
-        ):
+        if not (
+            request.is_counted or (request.forwarded and request.reply_trace)
+        ) or not self.allows(error):
             return
         receipt = Receipt()
-        if request.account is not None:
+        if request.reply_trace is not None:
             took_ms = round(took_s * 1000, 3)
-            known = replace(request.account(), took_ms=took_ms, met_ms=None if error else took_ms)
+            known = replace(
+                request.reply_trace(), took_ms=took_ms, met_ms=None if error else took_ms
+            )
             if request.forwarded is not None:
                 known = replace(known, forwarded_by=request.forwarded.node)
             is_reading = not isinstance(request, WriteRequest) or (
@@ -152,7 +154,11 @@ class Observers:
                 and (request.phase is ROUTED or isinstance(request.phase, Reading))
             )
             receipt = Receipt(read=known) if is_reading else Receipt(write=known)
-        self.report(Notable(request.key, _kind_of(request), took_s, error, receipt, request.owner))
+        self.report(
+            SlowOrFailedRequest(
+                request.key, _kind_of(request), took_s, error, receipt, request.owner
+            )
+        )
 
     def allows(self, error: DynamoError | None) -> bool:
         """Count a slow or failed request. Returns whether the rate limit allows reporting it."""
@@ -161,7 +167,7 @@ class Observers:
         self._reported_counts[error is None] += 1
         return self._reported_counts[error is None] <= NOTABLE_PER_S_MAX
 
-    def report(self, notable: Notable) -> None:
+    def report(self, notable: SlowOrFailedRequest) -> None:
         """Pass a slow or failed request to the `on_notable` callbacks. Check `allows` first."""
         for noted in self.on_notable:
             noted(notable)

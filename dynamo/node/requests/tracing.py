@@ -2,7 +2,7 @@
 
 Only requests that ask for a receipt are traced, and a traced read asks all replicas. After the
 answer is known, `whole` waits for the remaining replicas, so that the receipt includes slow ones.
-Other requests keep only their replies, from which `untraced_account` makes a less detailed account.
+Other requests keep only their replies, from which `trace_of_replies` makes a less detailed account.
 """
 
 import asyncio
@@ -267,7 +267,7 @@ Replies = dict[NodeId, tuple[bytes | Reply | DynamoError, float]]
 """By node: the clock that it reported or else its reply, and the stopwatch time of arrival."""
 
 
-def untraced_account(
+def trace_of_replies(
     me: NodeId,
     began_s: float,
     slots: Iterable[tuple[NodeId, NodeId | None]],

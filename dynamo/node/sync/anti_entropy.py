@@ -16,7 +16,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 
 from dynamo.core.ids import NodeId
-from dynamo.core.siblings import Clock
+from dynamo.core.siblings import DottedVersionVector
 from dynamo.errors import (
     ChunksMissing,
     CodecError,
@@ -249,15 +249,15 @@ class AntiEntropy(Part):
                 # its own.
                 self._trees.check_later(key, self._objects.get(key))
 
-    def _clock(self, key: bytes) -> Clock:
+    def _clock(self, key: bytes) -> DottedVersionVector:
         return held_clock(self._objects.clock(key) or b"")
 
-    async def _clock_at(self, peer: NodeId, key: bytes) -> Clock:
+    async def _clock_at(self, peer: NodeId, key: bytes) -> DottedVersionVector:
         asked = ReplicaGet(key, "", True)
         try:
             held = await call(self._send, peer, asked, self._call_timeout_s)
         except Corrupted:  # the record is damaged there, so the peer lacks everything
-            return Clock(entries={})
+            return DottedVersionVector(entries={})
         return held_clock(held.data)
 
     async def _pull(self, peer: NodeId, keys: Sequence[bytes]) -> None:

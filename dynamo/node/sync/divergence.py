@@ -16,7 +16,7 @@ from dynamo.core.quorum import N_MAX
 from dynamo.core.reports.divergence import ComparedPartition, DivergentKey
 from dynamo.core.reports.divergence import Divergence as DivergenceReport
 from dynamo.core.reports.fields import name_of
-from dynamo.core.siblings import Clock
+from dynamo.core.siblings import DottedVersionVector
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.calls import Send, call, held_clock
 from dynamo.node.context import NodeContext
@@ -225,7 +225,7 @@ class DivergenceChecker:
             partition = self._view.ring.partition_of(key)
             for silent in roots[partition].keys() - (before[key].keys() & now[key].keys()):
                 del roots[partition][silent]
-            known = Clock(entries={})
+            known = DottedVersionVector(entries={})
             for clock in before[key].values():
                 known = known.merge(held_clock(clock))
             if not all(held_clock(clock).covers(known) for clock in now[key].values()):

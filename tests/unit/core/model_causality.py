@@ -168,7 +168,7 @@ class World:
         live = {self.event_of[dot]: value for dot, value in state.dots()}
         assert live == {event: value_of(event) for event in history.events}
         assert len(state) == len(live)
-        covered = self.covered(state.seen())
+        covered = self.covered(state.version_vector())
         assert history.known <= covered <= history.known | self.collected
         for counter, values in state.entries.values():
             assert counter >= max(len(values), 1)

@@ -32,7 +32,7 @@ from dynamo.core.codec import (
     written_death_ms,
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor
-from dynamo.core.siblings import EMPTY, Clock, Heads, Siblings
+from dynamo.core.siblings import EMPTY, DottedVersionVector, ShortContext, Siblings
 from dynamo.core.values import VALUE_ENTRIES_MAX, Value
 from dynamo.errors import BadRequest, CodecError
 from dynamo.rpc.messages.replicas import MISSING
@@ -98,7 +98,7 @@ def test_siblings_survive_their_encoding(state: Siblings) -> None:
     assert decode_clock(clock_of(encoded)) == state.clock()
 
 
-@given(contexts, st.sampled_from([dict, Heads]))
+@given(contexts, st.sampled_from([dict, ShortContext]))
 def test_a_context_survives_its_encoding(context: dict[Actor, int], kind: type) -> None:
     decoded = decode_context(encode_context(kind(context)))
     assert decoded == context
@@ -130,7 +130,7 @@ def test_clocks_have_equal_bytes_if_and_only_if_they_are_equal(a: Siblings, b: S
 def test_the_empty_state_is_encoded_as_no_bytes_like_a_missing_key() -> None:
     assert encode_siblings(EMPTY) == clock_of(b"") == MISSING == b""
     assert decode_siblings(b"") == EMPTY
-    assert decode_clock(b"") == Clock(entries={})
+    assert decode_clock(b"") == DottedVersionVector(entries={})
 
 
 def test_the_bytes_of_siblings_never_change() -> None:
@@ -150,7 +150,8 @@ def test_the_bytes_of_a_context_never_change() -> None:
         "c5dbb4b1"
     )
     assert (
-        encode_context(Heads({A: 1})).hex() == "02" + b"actor--a".hex() + "0000000000000001003c9169"
+        encode_context(ShortContext({A: 1})).hex()
+        == "02" + b"actor--a".hex() + "0000000000000001003c9169"
     )
 
 
@@ -242,7 +243,7 @@ def test_an_impossible_clock_is_refused(clock: bytes, values: int) -> None:
 
 def test_a_clock_may_claim_any_number_of_live_values_without_filling_memory() -> None:
     clock = clock_bytes((A, 2**32, 2**32 - 1))
-    assert decode_clock(clock).missing_from(Clock(entries={})) == 2**32 - 1
+    assert decode_clock(clock).missing_from(DottedVersionVector(entries={})) == 2**32 - 1
     with pytest.raises(CodecError):
         decode_siblings(len(clock).to_bytes(4) + clock + b"\0\0\0\0" * 2)
 

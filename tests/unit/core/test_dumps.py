@@ -188,7 +188,9 @@ def test_a_state_that_is_passed_on_as_bytes_is_restored_as_if_it_were_decoded():
 @pytest.mark.parametrize(("order", "kept"), [((0, 1), {b"mon", b"tue"}), ((1, 0), {b"tue"})])
 def test_of_two_dumps_of_its_own_cluster_the_newer_value_is_never_left_out(order, kept):
     monday = EMPTY.write(A, encode_value(Value(body=b"mon", modified_at_ms=1)), {}, 0)
-    tuesday = monday.write(A, encode_value(Value(body=b"tue", modified_at_ms=2)), monday.seen(), 1)
+    tuesday = monday.write(
+        A, encode_value(Value(body=b"tue", modified_at_ms=2)), monday.version_vector(), 1
+    )
     held = EMPTY
     for at in (*order, *order):
         dumped = (monday, tuesday)[at]
@@ -202,7 +204,7 @@ def test_a_key_stays_deleted_and_is_named_unless_its_tombstone_has_seen_the_valu
     is_own, has_seen, outcome
 ):
     dumped = EMPTY.write(b"a" * 8, encode_value(Value(body=b"old", modified_at_ms=9)), {}, 0)
-    seen = dumped.seen() if has_seen else {}
+    seen = dumped.version_vector() if has_seen else {}
     held = EMPTY.write(b"b" * 8, encode_value(Value(body=b"", deleted=True)), seen, 0)
     outcomes = [
         restored(dumped, held, policy, 10, is_own=is_own, undelete=undelete)[0]

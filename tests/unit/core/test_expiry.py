@@ -82,7 +82,7 @@ def play(seed):
         elif choice < 0.35:  # with the context of a read at another replica
             one.past |= other.bodies()
             body = rng.choice([b"%d" % step, None])
-            one.write(body, now_ms, body and at_ms, other.state.seen())
+            one.write(body, now_ms, body and at_ms, other.state.version_vector())
         elif choice < 0.55 and one.shown(now_ms):
             one.touch(now_ms, at_ms)
         elif choice < 0.75:
@@ -124,7 +124,7 @@ def test_the_model_catches_a_wrong_rule(bug):
 @pytest.mark.parametrize("body", [None, b"new"])
 def test_a_touch_undoes_no_delete_or_write_from_a_slow_clock(policy, body):
     one, other = pair(policy)
-    other.write(body, 1, None, one.state.seen())
+    other.write(body, 1, None, one.state.version_vector())
     one.touch(60, None)
     one.take(other)
     assert one.shown(70) == ({body} if body else set())
@@ -174,7 +174,7 @@ def test_a_replica_that_is_behind_the_read_makes_no_touch():
     one, other = pair()
     one.write(b"new", 60)
     with pytest.raises(NotReady):
-        other.touch(60, 500, one.state.seen())
+        other.touch(60, 500, one.state.version_vector())
 
 
 def test_siblings_expire_alone_and_a_write_drops_the_expired():

@@ -5,8 +5,8 @@ from itertools import product
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.needs import fewest, needs_of, scaled_quorum
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorum_requirements import min_acks, requirements_of, scaled_quorum
 from dynamo.core.tally import QuorumVerdict, ReadTally, Tally
 
 NODES = "abcdef"
@@ -44,7 +44,7 @@ def test_a_request_is_decided_as_soon_as_both_sets_allow(old, new, needed, order
 @given(THREE, THREE, st.integers(1, 3), st.integers(0, 3), st.permutations(NODES))
 def test_the_fewest_that_a_page_counts_meet_the_tally(old, new, w, pw, order):
     quorum, slots = WriteQuorum(n=3, w=w, pw=pw), [(node, None) for node in old | new]
-    count, among = fewest(needs_of(quorum, slots, (old, new), {}))
+    count, among = min_acks(requirements_of(quorum, slots, (old, new), {}))
     tally = asking(Tally, quorum, old, new)
     tell(tally.succeeded, [node for node in order if node in among][:count])
     assert tally.verdict is QuorumVerdict.MET or len(among) < count

@@ -68,7 +68,7 @@ def test_a_value_that_arrives_late_is_beaten_by_a_touched_or_evicted_one():
     newer = Siblings({b"actor__8": both.entries[b"actor__8"]})
     touch = encode_value(touch_until(50))
     touched = state_after_touch(newer, b"actor__8", 1, touch, {}, LATEST, 0)
-    evicted = newer.write(b"actor__8", tombstone_for(newer), newer.seen(), 1)
+    evicted = newer.write(b"actor__8", tombstone_for(newer), newer.version_vector(), 1)
     assert shown(touched.merge(both), SIBLINGS) == shown(evicted.merge(both), SIBLINGS) == []
 
 

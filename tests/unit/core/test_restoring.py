@@ -154,7 +154,7 @@ def test_an_emptied_key_excuses_only_the_values_that_it_may_have_had(fill, empty
 
 def put(state, actor, at_ms, body, **more):
     value = encode_value(Value(body=body, modified_at_ms=at_ms, **more))
-    return state.write(actor, value, state.seen(), 5)
+    return state.write(actor, value, state.version_vector(), 5)
 
 
 def test_a_later_dump_of_the_own_cluster_replaces_only_what_an_earlier_one_has_restored():

@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.core.ids import Actor
 from dynamo.core.session_tokens import KEYS_MAX, SessionEntry, SessionState
-from dynamo.core.siblings import EMPTY, Heads
+from dynamo.core.siblings import EMPTY, ShortContext
 from dynamo.errors import BadRequest
 
 ACTORS = [Actor(b"actor%03d" % number) for number in range(100)]
@@ -17,7 +17,7 @@ A, B = ACTORS[:2]
 def written_by(*actors, replacing=False):
     state = EMPTY
     for actor in actors:
-        state = state.write(actor, b"v", state.seen() if replacing else {}, 0)
+        state = state.write(actor, b"v", state.version_vector() if replacing else {}, 0)
     return state.clock()
 
 
@@ -34,7 +34,7 @@ def test_a_token_keeps_the_last_16_keys_within_2000_characters(actors):
     session = session_of(written_by(*ACTORS[:actors], replacing=True), 2, keys)
     assert [key for key in keys if session.entry(key)] == keys[-KEYS_MAX:]
     assert len(session.token()) <= 2000
-    assert isinstance(session.entry(keys[-1]).context, Heads) is (actors == 99)
+    assert isinstance(session.entry(keys[-1]).context, ShortContext) is (actors == 99)
 
 
 def test_a_key_with_many_siblings_pushes_older_keys_out():

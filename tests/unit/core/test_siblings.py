@@ -11,7 +11,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, invariant, rule
 
 from dynamo.core.codec import clock_of, decode_clock, decode_siblings, encode_siblings
 from dynamo.core.ids import Actor, Dot
-from dynamo.core.siblings import EMPTY, Clock, Context, Entry, Siblings
+from dynamo.core.siblings import EMPTY, Context, DottedVersionVector, Entry, Siblings
 from tests.search import sized
 from tests.unit.core.model_causality import (
     NOTHING_SHOWN,
@@ -98,7 +98,7 @@ class ReplicasAndClients(RuleBasedStateMachine):
         assert mine.state.clock().merge(clock) == merged.clock()
         assert clock.covers(mine.state.clock()) is (merged == theirs.state)
         if not missing:
-            assert mine.state.supersede(clock.gone()) == merged
+            assert mine.state.supersede(clock.superseded_dots()) == merged
 
     @invariant()
     def states_agree_with_their_histories(self) -> None:
@@ -388,7 +388,7 @@ def test_a_clock_tells_what_to_fetch_to_drop_and_to_repair(
     theirs: dict[Actor, tuple[int, int]], missing: int, gone: Context, behind: bool
 ) -> None:
     mine = Siblings(entries={A: (3, (b"a3",))})
-    clock = Clock(entries=theirs)
+    clock = DottedVersionVector(entries=theirs)
     assert clock.missing_from(mine.clock()) == missing
-    assert clock.gone() == gone
+    assert clock.superseded_dots() == gone
     assert clock.covers(mine.clock()) is not behind

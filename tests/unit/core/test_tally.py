@@ -231,7 +231,7 @@ def test_write_tally_agrees_with_a_model(
         else:
             tally.failed(i)
         assert tally.verdict is model.verdict()
-    assert tally.settled
+    assert tally.all_replied
     assert tally.verdict is not QuorumVerdict.PENDING
 
 

@@ -75,7 +75,10 @@ async def test_siblings_that_have_emptied_each_other_are_no_key():
     async with front_end() as at, talking(at.node) as talk:
         await at.node.bucket_properties.change(DATABASES[0], {"r": 1, "w": 1})
         await at.talk.ask("SADD", "k", *NAMES)
-        seen, its = decode_siblings(stored(at)).seen(), at.node.properties.of(DATABASES[0])
+        seen, its = (
+            decode_siblings(stored(at)).version_vector(),
+            at.node.properties.of(DATABASES[0]),
+        )
         await at.talk.ask("SREM", "k", "m1")
         tombstone = to_value(Version(seen), 1)
         await at.node.coordinator.put(

@@ -77,7 +77,9 @@ class Schedule:
         value, _, chunks = variant(rng.choice(self.variants))
         if rng.random() < 0.7:
             self.store.cache.receive(chunks.values(), "peer")
-        state = held.write(rng.randbytes(8), value, held.seen() if rng.random() < 0.8 else {}, 0)
+        state = held.write(
+            rng.randbytes(8), value, held.version_vector() if rng.random() < 0.8 else {}, 0
+        )
         with suppress(ChunksMissing):
             self.objects.merge(self.key, encode_siblings(state), ignore)
 

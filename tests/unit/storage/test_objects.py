@@ -331,9 +331,9 @@ async def test_a_value_that_a_dump_brings_back_after_its_collection_makes_no_dot
     assert await told.error() is None
     await opened.merge(K, dumped)
     written = decode_siblings(await opened.write(K, blind(b"2")))
-    assert texts(encode_siblings(written.supersede(decode_siblings(tombstone).seen()))) == [
-        value(b"2")
-    ]
+    assert texts(
+        encode_siblings(written.supersede(decode_siblings(tombstone).version_vector()))
+    ) == [value(b"2")]
 
 
 # -- batches -------------------------------------------------------------------------------------

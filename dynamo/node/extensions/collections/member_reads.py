@@ -100,7 +100,7 @@ class _QueryRun:
 
 
 class MemberReads(Part):
-    """Reads the requested members of a large collection, and puts them in `KeyRequest.seen`."""
+    """Reads the requested members of a large collection into `KeyRequest.query_results`."""
 
     def __init__(
         self,
@@ -127,13 +127,13 @@ class MemberReads(Part):
         """Answer the request's queries without waiting, or return why `answer` is needed."""
         if key_request.queries is not None and roots_in(key_request.state):
             with suppress(DynamoError):  # `answer` raises the error again
-                key_request.seen = self._at_once(
+                key_request.query_results = self._at_once(
                     key_request.encoded,
                     key_request.state,
                     key_request.queries,
                     self._time.sure_ms,
                 )
-            if key_request.seen is None:
+            if key_request.query_results is None:
                 return FallbackReason.CHUNKS
         return None
 
@@ -144,10 +144,12 @@ class MemberReads(Part):
             return
         now_ms = time_for(values_of(key_request.state), self._time.sure_ms)
         if ctx.me not in self._view.primaries(key_request.encoded) or self._is_stuck(key_request):
-            key_request.seen = await self._query_primary(key_request, key_request.queries, now_ms)
-        if key_request.seen is None:
+            key_request.query_results = await self._query_primary(
+                key_request, key_request.queries, now_ms
+            )
+        if key_request.query_results is None:
             async with AsyncExitStack() as held:
-                key_request.seen = await self._query_in_slices(
+                key_request.query_results = await self._query_in_slices(
                     key_request, key_request.queries, now_ms, held
                 )
 

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.conflicts import Liveness, liveness
 from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, has_bucket
-from dynamo.core.needs import choose, first_unmet, needs_of
 from dynamo.core.quorum import Conflicts
+from dynamo.core.quorum_requirements import choose, first_unmet, requirements_of
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext
@@ -105,7 +105,7 @@ class KeyCounter(Part):
     ) -> int | None:
         """A partition's key count if its replicas agree; None if it has to be listed."""
         view, quorum = self._view, properties.read_quorum()
-        prefix, needs = view.generations.tagged(bucket), needs_of(quorum, (), (), {})
+        prefix, needs = view.generations.tagged(bucket), requirements_of(quorum, (), (), {})
         replicas = view.ring.preference_list(
             partition, quorum.n, view.overrides.of(bucket, quorum.n)
         )

@@ -68,11 +68,11 @@ _Pages = AsyncGenerator[list[bytes], None]
 class KeyRead(Protocol):
     """A quorum read that starts when it is awaited.
 
-    If `queries` is set, `seen` afterwards holds the join of a large collection's siblings.
+    If `queries` is set, `query_results` afterwards holds the join of a large collection's siblings.
     """
 
     queries: Sequence[MemberQuery] | None
-    seen: ReadResult | None
+    query_results: ReadResult | None
 
     def __await__(self) -> Generator[Any, None, Siblings]: ...
 
@@ -355,7 +355,7 @@ class KeyLister(Part):
                 # Only the chunks show whether any member survives the join of the siblings.
                 (request := read()).queries = ()
                 state = await request
-                if request.seen is not None and request.seen.found is None:
+                if request.query_results is not None and request.query_results.found is None:
                     return set()
         except QuorumError:
             # The log names the key, so that an operator need not look for it among a million.

@@ -21,9 +21,9 @@ from typing import Final
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId
-from dynamo.core.needs import Need, choose, first_unmet, in_each_set
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import name_in
+from dynamo.core.quorum_requirements import QuorumRequirement, choose, first_unmet, in_each_set
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, PlacementPassed
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.extensions.coverage.scans import CATCH_UP_S, Coverage
@@ -119,7 +119,7 @@ class IndexSearch:
         asked.
         """
         coverage, view = self._coverage, self._coverage.view
-        need, primaries = Need("R", coverage.needed), preference.primaries
+        need, primaries = QuorumRequirement("R", coverage.needed), preference.primaries
         usable = sorted(
             (node for node in primaries if node in view.reachable and node not in coverage.failed),
             key=lambda node: (node in preference.newcomers, node < view.me, node),

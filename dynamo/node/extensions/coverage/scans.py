@@ -21,8 +21,8 @@ from typing import Final, NamedTuple
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, entry_of
 from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
-from dynamo.core.needs import Need, Shortfall, first_unmet, in_each_set
 from dynamo.core.quorum import Conflicts, ReadQuorum
+from dynamo.core.quorum_requirements import QuorumRequirement, Shortfall, first_unmet, in_each_set
 from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
@@ -275,14 +275,16 @@ class Scan:
         slots, quorum = coverage.slots(self._preference), coverage.quorum
         sloppy_slots = slots if quorum.sloppy and not quorum.pr else ()
         untried = [slot for slot in slots if slot.node not in self._tried_nodes]
-        while shortfall := self._shortfall(Need("R", coverage.needed), sloppy_slots):
+        while shortfall := self._shortfall(QuorumRequirement("R", coverage.needed), sloppy_slots):
             if not untried:
                 raise coverage.quorum_error(*shortfall)
             self._add(untried.pop(0))
-        if shortfall := self._shortfall(Need("PR", quorum.pr, of_primaries=True)):
+        if shortfall := self._shortfall(QuorumRequirement("PR", quorum.pr, of_primaries=True)):
             raise coverage.quorum_error(*shortfall)
 
-    def _shortfall(self, need: Need, sloppy_slots: Sequence[Slot] = ()) -> Shortfall | None:
+    def _shortfall(
+        self, need: QuorumRequirement, sloppy_slots: Sequence[Slot] = ()
+    ) -> Shortfall | None:
         """By how much the scanning replicas miss the quorum `need`; None if they meet it."""
         scanning = dict(replica.slot for replica in self._replicas)
         in_sets = in_each_set([need], self.coverage.quorum.n, self._preference.sets, sloppy_slots)

@@ -7,7 +7,7 @@ from typing import Final
 from dynamo.core.cluster.facts import encode_fact
 from dynamo.core.generations import Generation
 from dynamo.core.ids import NodeId, decode_bucket
-from dynamo.core.needs import Need, first_unmet, scaled_quorum
+from dynamo.core.quorum_requirements import QuorumRequirement, first_unmet, scaled_quorum
 from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import DynamoError, NotReady, PlacementPassed, UnknownBucketType
 from dynamo.node.calls import Send, call
@@ -41,7 +41,7 @@ def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
             # fewer than half of the replicas. In a sloppy quorum, any node can stand in for a
             # replica.
             too_many = min(scaled_quorum(needed, len(replicas), write.n), (len(replicas) + 1) // 2)
-            need = Need("R or W", too_many, among=None if write.sloppy else replicas)
+            need = QuorumRequirement("R or W", too_many, among=None if write.sloppy else replicas)
             if first_unmet([need], missing) is None:
                 return False
     return True

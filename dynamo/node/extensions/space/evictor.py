@@ -147,7 +147,7 @@ class Evictor:
         )
 
         def update(own: Siblings, actor: Actor, floor: int) -> Siblings:
-            return own.write(actor, tombstone, merged.seen(), floor)
+            return own.write(actor, tombstone, merged.version_vector(), floor)
 
         if has_copy:
             return commits.begin(partial(self._stores.objects.write_batch, [(key, update)]))[0]

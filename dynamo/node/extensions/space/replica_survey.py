@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.codec import decode_siblings
 from dynamo.core.ids import NodeId, decode_key
-from dynamo.core.needs import first_unmet, majorities
+from dynamo.core.quorum_requirements import first_unmet, majorities
 from dynamo.core.reports.holdings import Hints
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.core.tally import QuorumVerdict, Tally

@@ -37,7 +37,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.key_request import AnyWriteRequest
-from dynamo.node.requests.observers import Notable, Observers
+from dynamo.node.requests.observers import Observers, SlowOrFailedRequest
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.forwarder import coordinators_before
 from dynamo.node.requests.writes.put import PutSteps
@@ -257,7 +257,9 @@ class DataTypeCoordinator(Coordinator):
                 ctx.counters.writes_unmet += 1
                 if self._observers.allows(error):
                     task = asyncio.current_task()
-                    self._observers.report(Notable(key, "delete", 0.0, error, Receipt(), task))
+                    self._observers.report(
+                        SlowOrFailedRequest(key, "delete", 0.0, error, Receipt(), task)
+                    )
                 raise
             reading = self.get(key, read, timeout_s=timeout_s, trace=trace, session=session)
             state, has_primaries = await reading, reading.primaries > 0
@@ -266,10 +268,10 @@ class DataTypeCoordinator(Coordinator):
             context = state.context()
             existed = is_live(state) and not is_dead(encode_siblings(state), self._time.now_ms())
             if holds_datatype(state):
-                seen, is_typed = state.seen(), True
+                seen, is_typed = state.version_vector(), True
                 existed = content_of(values_of(state), self._time.now_ms()) is not None
         elif conflicts is Conflicts.SIBLINGS and self._view.level >= Feature.DATA_TYPES.level:
-            seen = await self._put_steps.whole(encoded, context, write, deadline_s)
+            seen = await self._put_steps.expand_context(encoded, context, write, deadline_s)
 
         def result_of(request: AnyWriteRequest) -> DeleteResult:
             return DeleteResult(existed, request.is_at_stand_ins_only or not has_primaries)

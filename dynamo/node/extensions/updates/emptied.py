@@ -59,7 +59,7 @@ class EmptiedKeys(Part):
             (request := self._coordinator.get(key, read, timeout_s=JOIN_S_MAX)).queries = ()
             request.is_counted = False
             await request
-            if request.seen is not None:
+            if request.query_results is not None:
                 # Any update stores the merged siblings. One without operations removes no
                 # concurrent write.
                 timeout_s = ctx.config.request_timeout_s

@@ -126,7 +126,7 @@ class UpdateGroups:
 
     def end(self, group: AnyUpdateRequest) -> None:
         """Give each member of a finished group its result, or rerun each alone after a refusal."""
-        members, account, group.account = group.members, group.account, None
+        members, reply_trace, group.reply_trace = group.members, group.reply_trace, None
         if group.on_done is None:  # nobody waits for this pipeline
             return
         if getattr(group.error, "definite", False):
@@ -139,7 +139,7 @@ class UpdateGroups:
         for member in members:
             stop = start + len(member.change.operations)
             member.results, start = group.results[start:stop], stop
-            member.acks, member.clock, member.account = group.acks, group.clock, account
+            member.acks, member.clock, member.reply_trace = group.acks, group.clock, reply_trace
             if group.error is not None:
                 member.error = copy(group.error)  # callers modify the error that they get
             if group.is_pipeline:
@@ -203,7 +203,7 @@ class UpdateGroups:
         update = GroupUpdate(tuple(operations))
         read, write = quorums_for(update, first.read, first.write)
         return UpdateRequest(
-            first.begins,
+            first.start_function,
             _ignore,
             first.key,
             first.encoded,

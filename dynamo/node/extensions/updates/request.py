@@ -9,7 +9,7 @@ from msgspec import field
 from dynamo.core.datatypes.operations import Hold, MergeDumped, Result, Update
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Actor
-from dynamo.core.siblings import Clock, Context, Siblings
+from dynamo.core.siblings import Context, DottedVersionVector, Siblings
 from dynamo.errors import NotReady
 from dynamo.node.extensions.ordering.modes import UpdateMode
 from dynamo.node.extensions.ordering.terms import Term
@@ -43,7 +43,7 @@ class UpdateAttempt(WriteAttempt):
     term: Term | None = None
     hold: Hold | None = None
     round_trip_s: float = 0.0
-    replicated_version: tuple[bytes, Clock] | None = None
+    replicated_version: tuple[bytes, DottedVersionVector] | None = None
 
     # Set when the update is applied, before the phase becomes SENT or `Writing`.
     is_read_timed: bool = False
@@ -95,7 +95,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     def follow_up(self, update: Update) -> "UpdateRequest[Siblings]":
         """Make an extra update of the same key, whose result is the state that it reads."""
         return UpdateRequest(
-            self.begins,
+            self.start_function,
             attrgetter("state"),
             self.key,
             self.encoded,

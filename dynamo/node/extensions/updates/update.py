@@ -62,7 +62,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import IncomingCall
 from dynamo.node.requests.fallbacks import FallbackReason
-from dynamo.node.requests.key_request import AnyKeyRequest, Sender
+from dynamo.node.requests.key_request import AnyKeyRequest, ForwardingPeer
 from dynamo.node.requests.phases import QUEUED, ROUTED, Writing
 from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.writes.steps import NextStep, WriteSteps
@@ -146,7 +146,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                 # 2. Read with a ballot: the first phase of Paxos.
                 if not isinstance(request.phase, Writing):
                     await self._read(request)
-                # 3, 4. Apply (`change`), and write with a stamp: the second phase.
+                # 3, 4. Apply (`make_state_function`), and write with a stamp: the second phase.
                 await self._update_writer.store(request)
             except ordered.Unreplicated as unreplicated:
                 await self._update_writer.replicate(request, unreplicated.found)
@@ -177,7 +177,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         request = UpdateRequest(
             self._begin, _reply, key, message.key, asked.deadline_s, steps=self, change=update
         )
-        request.forwarded = Sender(asked.node, message, message.is_relay)
+        request.forwarded = ForwardingPeer(asked.node, message, message.is_relay)
         request.known = decode_context(message.known) if message.known else None
         read = _read_quorum(quorum.n, message.r, message.pr, quorum.sloppy)
         request.read, request.write = quorums_for(update, read, quorum)
@@ -257,19 +257,23 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         ballot = request.attempt.read_condition
         return not ballot or self._terms.acceptor.knows_promises(request.encoded)
 
-    def change(self, request: AnyUpdateRequest) -> MakeState:
+    def make_state_function(self, request: AnyUpdateRequest) -> MakeState:
         return partial(self._updater.apply, request)
 
-    def detached(self, request: AnyUpdateRequest, check: Callable[[bytes], None]) -> bytes:
+    def state_without_local_copy(
+        self, request: AnyUpdateRequest, check: Callable[[bytes], None]
+    ) -> bytes:
         versions = self._writer.versions
         known = versions.known(request.encoded)
         # An ordered update builds only on what a majority has shown under its ballot. The chunks of
         # a large collection may be missing here.
         if request.attempt.read_condition or roots_in(known):
             known = EMPTY
-        return versions.change_detached(request.encoded, known, self.change(request), check)
+        return versions.change_detached(
+            request.encoded, known, self.make_state_function(request), check
+        )
 
-    def changed(self, request: AnyUpdateRequest) -> NextStep | FallbackReason:
+    def next_step(self, request: AnyUpdateRequest) -> NextStep | FallbackReason:
         attempt, updated = request.attempt, request.attempt.updated
         assert updated is not None, "it has been applied"
         # Record the stamp, because the key's next update must build on this write.

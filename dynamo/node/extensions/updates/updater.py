@@ -305,7 +305,7 @@ class Updater:
             actor, minted_count, until_s = forest.minted
             if (
                 actor == own[0]
-                and before.seen().get(actor, 0) <= minted_count
+                and before.version_vector().get(actor, 0) <= minted_count
                 and self._clock_s() < until_s
             ):
                 return minted_count
@@ -343,8 +343,12 @@ class Updater:
         assert won is not None, "it has won"
 
         def check_alone(state: Siblings) -> None:
-            known = won.state.seen()
-            unseen = (one for one, counter in state.seen().items() if counter > known.get(one, 0))
+            known = won.state.version_vector()
+            unseen = (
+                one
+                for one, counter in state.version_vector().items()
+                if counter > known.get(one, 0)
+            )
             if any(
                 one != request.attempt.minted_by and not self._view.regions.is_remote(one)
                 for one in unseen

@@ -147,7 +147,7 @@ class UpdateWriter:
         """Wait for the quorum. A removal refused for lack of space is resent to use the reserve."""
         attempt, writer = request.attempt, self._writer
         try:
-            await writer.until_met(request)
+            await writer.wait_for_quorum(request)
             return
         except OutOfSpace as error:
             after = decode_siblings(attempt.written)
@@ -163,7 +163,7 @@ class UpdateWriter:
                 raise
         try:
             writer.start(request, writer.new_write(request, writer.route_of(request)), None)
-            await writer.until_met(request)
+            await writer.wait_for_quorum(request)
         except DynamoError as error:
             error.definite &= was_definite
             raise

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.ids import Bucket, Key, NodeId, encode_key
 from dynamo.core.metrics import Gauge, Metric
-from dynamo.core.needs import choose, majorities
+from dynamo.core.quorum_requirements import choose, majorities
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE, Send
 from dynamo.node.extensions.waiting.wait_queues import RENEWAL_S, TICKETS_BYTES_MAX, ticket_bytes
@@ -195,7 +195,7 @@ class Waiters(Part):
         route = self._view.route(encoded, properties.n_val, sloppy=False)
         nodes = [node for node, _ in route.slots]
         needs = majorities(route.preference.replica_sets)
-        are_majority = all(need.got({*nodes}) >= need.count for need in needs)
+        are_majority = all(need.count_acks({*nodes}) >= need.count for need in needs)
         return nodes if route.preference.sets else choose(needs, nodes), are_majority
 
     def _withdraw(self, issued: _IssuedTicket) -> None:

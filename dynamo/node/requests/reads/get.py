@@ -20,7 +20,7 @@ from dynamo.node.requests.reads.session_search import SessionSearch
 
 
 class QueryAnswerer(Protocol):
-    """Answers a read's `queries` on a large collection, and sets `KeyRequest.seen`."""
+    """Answers a read's `queries` on a large collection, and sets `KeyRequest.query_results`."""
 
     def answer_now(self, request: AnyKeyRequest, /) -> FallbackReason | None:
         """Answer without waiting, or return why the slow path must call `answer`."""
@@ -50,11 +50,11 @@ class Reader:
 
     async def get(self, request: AnyKeyRequest) -> None:
         """Finish a read. With a session token, the result has all that the session has seen."""
-        if request.turns is None or request.phase not in (QUEUED, ROUTED):
+        if request.read_semaphore is None or request.phase not in (QUEUED, ROUTED):
             await self.read(request, request.deadline_s)
         else:
             try:
-                async with asyncio.timeout_at(request.deadline_s), request.turns:
+                async with asyncio.timeout_at(request.deadline_s), request.read_semaphore:
                     await self.read(request, request.deadline_s)
             except TimeoutError:
                 raise DeadlineExceeded(definite=True) from None
@@ -74,10 +74,12 @@ class Reader:
                 # 1. Find the first N reachable nodes of the key's preference list (4.3, 4.6).
                 route = self._view.route(key, quorum.n, sloppy=quorum.sloppy)
                 # 2. Ask them all for their versions.
-                notes = None if request.trace is None else request.trace.begin_read(ctx.me)
+                trace_recorder = None if request.trace is None else request.trace.begin_read(ctx.me)
                 condition = request.attempt.read_condition
-                read = Read(ctx, self._time, self._senders, key, route, quorum, notes, condition)
-                request.account = read.account
+                read = Read(
+                    ctx, self._time, self._senders, key, route, quorum, trace_recorder, condition
+                )
+                request.reply_trace = read.reply_trace
                 read.start()
                 request.phase = Reading(read)
             ctx.deadlines.add(read, until_s)

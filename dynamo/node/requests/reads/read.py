@@ -38,8 +38,8 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.reads.read_repair import repair_primaries
-from dynamo.node.requests.reads.replies import Copies
-from dynamo.node.requests.tracing import Replies, TraceRecorder, untraced_account
+from dynamo.node.requests.reads.replies import ReadReplies
+from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
@@ -74,7 +74,7 @@ class Read:
         key: bytes,
         route: Route,
         quorum: ReadQuorum,
-        notes: TraceRecorder | None = None,
+        trace_recorder: TraceRecorder | None = None,
         condition: bytes = b"",
     ) -> None:
         """Prepare the read; `start` sends it.
@@ -86,7 +86,7 @@ class Read:
             key: encoded key.
             route: the nodes to ask.
             quorum: the answers that are needed.
-            notes: the record for the receipt, if the client wants one.
+            trace_recorder: the record for the receipt, if the client wants one.
             condition: the Paxos ballot to send with the read; empty if there is none.
 
         Raises:
@@ -102,13 +102,13 @@ class Read:
         self._senders = senders
         self._key = key
         self.route = route
-        self._notes = notes
+        self._trace_recorder = trace_recorder
         self._condition = condition
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         self._began_s = ctx.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
-        self._copies = Copies()
+        self._copies = ReadReplies()
         self._refilling_nodes: set[NodeId] = set()
         self._counts_refilling = quorum.counts_refilling
         self._fetching_from: set[NodeId] = set()
@@ -128,9 +128,9 @@ class Read:
         nodes, object_from = self._stands_in_for, self._ctx.me
         if object_from not in nodes or object_from in self.route.preference.newcomers:
             object_from = next(iter(nodes))
-        if self._notes is not None:
+        if self._trace_recorder is not None:
             for node, stands_in_for in nodes.items():
-                self._notes.asked(node, stands_in_for)
+                self._trace_recorder.asked(node, stands_in_for)
         self._object_from.add(object_from)
         for node in nodes:
             if node != object_from:
@@ -190,18 +190,18 @@ class Read:
         else:
             self._tally.succeeded(node)
         self._replies[node] = reply if clock is None else clock, came_s
-        if self._notes is None:
+        if self._trace_recorder is None:
             return
         if clock is None:
-            self._notes.failed(node, reply)
+            self._trace_recorder.failed(node, reply)
         else:
-            self._notes.held(node, clock)
+            self._trace_recorder.held(node, clock)
 
     def _record(self, node: NodeId, reply: Reply | DynamoError, *, whole: bool) -> bytes | None:
         """Record what `node` holds. Returns its clock, or None if it failed."""
         if type(reply) is not CopyHeld:
             if type(reply) is PlacementPassed:
-                self._begin_anew()
+                self._retry_on_new_epoch()
             elif type(reply) is Outranked and not self.done.done():
                 self.done.set_exception(Outranked(node=node))
             return None
@@ -214,7 +214,7 @@ class Read:
             return None
         return self._copies.clocks[node]
 
-    def _begin_anew(self) -> None:
+    def _retry_on_new_epoch(self) -> None:
         """Fail the read so that it is retried, because the replicas of the key have changed."""
         self._repairs = False
         if not self.done.done():
@@ -229,18 +229,18 @@ class Read:
             if verdict is QuorumVerdict.MET:
                 known = self._merged_state()
                 if known is not None:
-                    if self._notes is not None:
-                        self._notes.met()
-                        self._notes.of_version(clock_of(encode_siblings(known)))
+                    if self._trace_recorder is not None:
+                        self._trace_recorder.met()
+                        self._trace_recorder.of_version(clock_of(encode_siblings(known)))
                     self.done.set_result(known)
             elif verdict is QuorumVerdict.LOST:
                 self._give_up()
-        if self._repairs and self._copies.differ and self._tally.settled:
+        if self._repairs and self._copies.differ and self._tally.all_replied:
             self._repair_primaries()
 
     def _count_refilling_nodes(self) -> QuorumVerdict:
         """The verdict if they stand in. They come last, so it waits for all other nodes."""
-        if not self._tally.settled:
+        if not self._tally.all_replied:
             return QuorumVerdict.PENDING
         for node in self._refilling_nodes & self._copies.clocks.keys():
             self._tally.count_as_stand_in(node, has_key=self._copies.clocks[node] != MISSING)
@@ -255,7 +255,7 @@ class Read:
             if known is None:
                 return
             if not len(known) or is_dead(encode_siblings(known), self._time.now_ms()):
-                if self._tally.settled:
+                if self._tally.all_replied:
                     self.done.set_result(EMPTY)
                 return
         what, needed, got = self._tally.shortfall()
@@ -284,8 +284,8 @@ class Read:
         self._fetching_from.update(nodes)  # before sending, as this node may answer immediately
         for node in nodes:
             self._ctx.counters.objects_fetched += 1
-            if self._notes is not None:
-                self._notes.fetches()
+            if self._trace_recorder is not None:
+                self._trace_recorder.fetches()
             self._send(node, self._on_fetched, whole=True)
 
     def _on_fetched(self, node: NodeId, reply: Reply | DynamoError) -> None:
@@ -297,8 +297,8 @@ class Read:
             del self._copies.clocks[node]
             self._replies[node] = reply, self._ctx.stopwatch_s()
             self._tally.failed(node)
-        if self._notes is not None:
-            self._notes.fetched(node, self._copies.clocks.get(node), reply)
+        if self._trace_recorder is not None:
+            self._trace_recorder.fetched(node, self._copies.clocks.get(node), reply)
         self._advance()
 
     def _repair_primaries(self) -> None:
@@ -309,7 +309,13 @@ class Read:
         if self._ctx.loop.time() <= self._repair_until_s:
             slots, clocks = self.route.slots, self._copies.clocks
             repair_primaries(
-                self._ctx, self._senders.send_batched, self._key, known, slots, clocks, self._notes
+                self._ctx,
+                self._senders.send_batched,
+                self._key,
+                known,
+                slots,
+                clocks,
+                self._trace_recorder,
             )
 
     def primaries(self) -> int:
@@ -324,10 +330,10 @@ class Read:
         """Whether all replicas that have answered hold the same version of the key."""
         return not self._copies.differ
 
-    def account(self) -> QuorumTrace:
+    def reply_trace(self) -> QuorumTrace:
         """What the nodes have answered so far."""
         slots = self.route.slots
-        return untraced_account(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)
+        return trace_of_replies(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)
 
     def expire(self) -> None:
         """Fail the read, because its deadline has passed."""

@@ -11,7 +11,8 @@ the peer.
 
 So a batched read behaves like a read of all primaries whose other requests are slow, and has the
 same guarantees. The primaries that had no part in a client's read are checked later
-(`late_checks.py`). A read before a write needs no such check, as the write goes to all of them.
+(`background_read_repair.py`). A read before a write needs no such check, as the write goes to all
+of them.
 """
 
 from typing import Final
@@ -21,7 +22,7 @@ from msgspec import Struct
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.needs import fewest, needs_of
+from dynamo.core.quorum_requirements import min_acks, requirements_of
 from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import CodecError, DynamoError, PeerLost
 from dynamo.node.context import NodeContext
@@ -32,10 +33,10 @@ from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, WriteRequest
 from dynamo.node.requests.phases import HAS_READ, Reading
-from dynamo.node.requests.reads.late_checks import LateChecks, is_answer
+from dynamo.node.requests.reads.background_read_repair import BackgroundReadRepair, is_answer
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
 from dynamo.node.requests.reads.read import Read
-from dynamo.node.requests.tracing import Replies, untraced_account
+from dynamo.node.requests.tracing import Replies, trace_of_replies
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, CopyHeld, ReplicaGets, if_any
 
@@ -68,12 +69,12 @@ class _BatchedRead(Struct, eq=False):
     is_unanimous: bool = True
     fallback_read: Read | None = None
 
-    def account(self) -> QuorumTrace:
+    def reply_trace(self) -> QuorumTrace:
         """The answers so far, for a receipt. All of them have the same clock."""
         source, witnesses, spares = self.choice
         slots = [(node, None) for node in (source, *witnesses, *spares[: self.hedges])]
         replies: Replies = {node: (self.clock or b"", at) for node, (_, at) in self.answers.items()}
-        return untraced_account(self.me, self.request.began_s, slots, {}, replies)
+        return trace_of_replies(self.me, self.request.began_s, slots, {}, replies)
 
 
 class ReadBatches:
@@ -86,7 +87,7 @@ class ReadBatches:
         time: ClusterTime,
         replica: Replica,
         senders: Senders,
-        were_read: Accept,
+        on_reads_done: Accept,
         fall_back: FallBack,
     ) -> None:
         self.ctx = ctx
@@ -94,10 +95,10 @@ class ReadBatches:
         self._time = time
         self._replica = replica
         self.senders = senders
-        self._were_read = were_read
+        self._on_reads_done = on_reads_done
         self._fall_back = fall_back
         self.latencies = PeerLatencies(ctx.me, self._zone_of, view.lagging)
-        self._checks = LateChecks(ctx, view, time, senders, self.latencies)
+        self._checks = BackgroundReadRepair(ctx, view, time, senders, self.latencies)
 
     def begin(self, requests: list[AnyKeyRequest]) -> None:
         """Read the local copies of a batch's keys, and send each peer one read request."""
@@ -114,7 +115,9 @@ class ReadBatches:
             preference = route.preference
             # reuse the last result: most requests of a batch have the same quorum
             if quorum is not last or preference.sets:
-                enough = fewest(needs_of(quorum, route.slots, preference.sets, preference.machines))
+                enough = min_acks(
+                    requirements_of(quorum, route.slots, preference.sets, preference.machines)
+                )
                 last = None if preference.sets else quorum
             choice = None
             if enough is not None:
@@ -136,10 +139,10 @@ class ReadBatches:
                 questions.ask(source, key, False)
             elif (state := next(states)) is None:
                 is_large = self._replica.fetcher.size_bytes(key.request.encoded)
-                self.leave(key, FallbackReason.LARGE if is_large else FallbackReason.DISK)
+                self.fall_back(key, FallbackReason.LARGE if is_large else FallbackReason.DISK)
                 continue
             elif not (state or key.request.read.notfound_ok):
-                self.leave(key, FallbackReason.DIFFER)
+                self.fall_back(key, FallbackReason.DIFFER)
                 continue
             else:
                 key.state, key.clock, key.answers[me] = state, _clock_in(state), (state, now_s)
@@ -148,14 +151,14 @@ class ReadBatches:
             for node in witnesses:
                 questions.ask(node, key, True)
         questions.send()
-        self.decided(decided)
+        self.finish_agreed_reads(decided)
 
     def _zone_of(self, node: NodeId) -> str:
         placement = self._view.ring.placement
         seat = None if placement is None else placement.members.get(node)
         return "" if seat is None else seat.zone
 
-    def decided(self, keys: list[_BatchedRead]) -> None:
+    def finish_agreed_reads(self, keys: list[_BatchedRead]) -> None:
         """Finish the reads of keys on which enough primaries agree."""
         requests, expect = [], self._checks.expect
         for key in keys:
@@ -166,7 +169,7 @@ class ReadBatches:
             except CodecError:
                 self.hand_over(key, FallbackReason.FAILED, needs_object=False)
                 continue
-            key.is_open, request.phase, request.account = False, HAS_READ, key.account
+            key.is_open, request.phase, request.reply_trace = False, HAS_READ, key.reply_trace
             request.primaries, request.holders = len(answers), len(answers) * key.is_unanimous
             requests.append(request)
             if isinstance(request, WriteRequest):
@@ -177,7 +180,7 @@ class ReadBatches:
                     if node not in answers and node not in preference.newcomers:
                         expect(node, request.encoded, key.clock or b"", request.read.n)
         if requests:
-            self._were_read(requests)
+            self._on_reads_done(requests)
 
     def adopt_newest_local_state(self, key: _BatchedRead, clock: bytes) -> bool:
         """For a Paxos read, adopt the newest local state if it covers a peer's `clock`.
@@ -226,12 +229,12 @@ class ReadBatches:
             None,
             request.attempt.read_condition,
         )
-        request.phase, request.account = Reading(read), read.account
+        request.phase, request.reply_trace = Reading(read), read.reply_trace
         sources = {*key.sources, *unasked[:needs_object]}
         read.take_over(request.began_s, sources, key.answers, unasked)
-        self.leave(key, why)
+        self.fall_back(key, why)
 
-    def leave(self, key: _BatchedRead, why: FallbackReason) -> None:
+    def fall_back(self, key: _BatchedRead, why: FallbackReason) -> None:
         """Move a key to the slow path, which reads it anew unless `hand_over` has made a `Read`."""
         key.is_open = False
         self._fall_back(key.request, why)
@@ -326,7 +329,7 @@ class _PeerReads:
             elif not key.is_open:
                 continue
             elif at in skipped:
-                batches.leave(key, FallbackReason.LARGE)
+                batches.fall_back(key, FallbackReason.LARGE)
             else:
                 clock: bytes | None = data
                 if not self.version_only[at]:
@@ -342,7 +345,7 @@ class _PeerReads:
                     batches.hand_over(key, FallbackReason.DIFFER, needs_object=False)
                 elif len(key.answers) > len(key.choice.witnesses) and key.state is not None:
                     decided.append(key)
-        batches.decided(decided)
+        batches.finish_agreed_reads(decided)
 
     def _on_failure(self, error: DynamoError) -> None:
         for key in self.keys:

@@ -21,7 +21,7 @@ def repair_primaries(
     known: Siblings,
     slots: Sequence[Slot],
     clocks: Mapping[NodeId, bytes],
-    notes: TraceRecorder | None,
+    trace_recorder: TraceRecorder | None,
 ) -> None:
     """Send the merged state of a key to each primary that answered with a different state.
 
@@ -32,7 +32,7 @@ def repair_primaries(
         known: the merged state of all nodes that answered.
         slots: the nodes that were asked.
         clocks: the encoded clock of what each of them holds; `MISSING` for nothing.
-        notes: the record for the receipt, if the client wants one.
+        trace_recorder: the record for the receipt, if the client wants one.
     """
     state = encode_siblings(known)
     clock = clock_of(state)
@@ -46,13 +46,13 @@ def repair_primaries(
             ctx.counters.read_repairs_missing += 1
         else:
             ctx.counters.read_repairs_behind += 1
-        if notes is not None:
-            notes.repairs(node, clock)
+        if trace_recorder is not None:
+            trace_recorder.repairs(node, clock)
         send(
             node,
             request,
             ctx.config.replica_timeout_s,
-            _ignore if notes is None else notes.repaired,
+            _ignore if trace_recorder is None else trace_recorder.repaired,
         )
 
 

@@ -2,11 +2,11 @@
 
 from dynamo.core.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.siblings import EMPTY, Clock, Siblings
+from dynamo.core.siblings import EMPTY, DottedVersionVector, Siblings
 from dynamo.rpc.messages.replicas import MISSING
 
 
-class Copies:
+class ReadReplies:
     """The replicas' answers to one read: whole states from some, only clocks from the others.
 
     Attributes:
@@ -20,7 +20,7 @@ class Copies:
         self.clocks: dict[NodeId, bytes] = {}
         self.differ = False
         self._states: dict[NodeId, Siblings] = {}
-        self._decoded_clocks: dict[bytes, Clock] = {}
+        self._decoded_clocks: dict[bytes, DottedVersionVector] = {}
 
     def add(self, node: NodeId, data: bytes, *, whole: bool) -> None:
         """Record the encoded state of a node, or its clock if not `whole`.
@@ -63,4 +63,4 @@ class Copies:
             if theirs.missing_from(clock):
                 needed.append(node)
             clock = clock.merge(theirs)
-        return needed or known.supersede(clock.gone())
+        return needed or known.supersede(clock.superseded_dots())

@@ -81,7 +81,7 @@ class DetachedActors:
             self.forget(next(iter(self._writes)))
         return after
 
-    def take_back(self, key: bytes, state: bytes) -> bool:
+    def discard_unsent(self, key: bytes, state: bytes) -> bool:
         """Drop a write that no node stored. Otherwise the next write would include it.
 
         Args:

@@ -210,7 +210,7 @@ class WriteForwarder:
         """Build the message that forwards a write to `node`, and count it in the metrics."""
         me, w = self._ctx.me, request.write
         self._ctx.counters.coord_redirs += 1
-        request.account = partial(QuorumTrace, coordinator=node, forwarded_by=me)
+        request.reply_trace = partial(QuorumTrace, coordinator=node, forwarded_by=me)
         if request.trace is not None:
             request.trace.forwarded(node, me)
         quorum = [w.n, w.w, w.pw, w.dw, w.node_confirms, int(w.sloppy)]

@@ -22,18 +22,18 @@ from dynamo.core.codec import (
 )
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.siblings import Context, Heads
+from dynamo.core.siblings import Context, ShortContext
 from dynamo.errors import BadRequest, CodecError, DynamoError, ProtocolError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import IncomingCall
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.fallbacks import FallbackReason
-from dynamo.node.requests.key_request import Sender, WriteRequest, read_again
+from dynamo.node.requests.key_request import ForwardingPeer, WriteRequest, read_again
 from dynamo.node.requests.phases import QUEUED, ROUTED, Writing
+from dynamo.node.requests.writes.context_expansion import ContextExpander
 from dynamo.node.requests.writes.steps import NextStep, WriteSteps
-from dynamo.node.requests.writes.version_generator import Store
-from dynamo.node.requests.writes.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.version_generator import PutChange
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.replicas import ForwardPut, PutDone
 from dynamo.storage.objects import MakeState
@@ -44,7 +44,7 @@ _T = TypeVar("_T")
 class PutRequest(WriteRequest[_T], kw_only=True):
     """A request to put one key. `change` has the value and its causal context."""
 
-    change: Store
+    change: PutChange
 
 
 _Put = PutRequest[Any]
@@ -61,7 +61,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         view: ClusterView,
         batcher: Batcher,
         writer: Writer,
-        contexts: WholeContexts,
+        contexts: ContextExpander,
     ) -> None:
         self._ctx = ctx
         self._view = view
@@ -80,15 +80,17 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         if not isinstance(request.phase, Writing):  # otherwise a batch has done steps 2 and 3
             # 2. The context says which versions the client has seen, and so replaces (4.4).
             put = request.change
-            put.context = await self.whole(put.key, put.context, request.write, request.deadline_s)
-            # 3. Make the new version (`change`), store it here, and send it to the first N
-            #    reachable nodes of the preference list (4.5).
+            put.context = await self.expand_context(
+                put.key, put.context, request.write, request.deadline_s
+            )
+            # 3. Make the new version (`make_state_function`), store it here, and send it to the
+            #    first N reachable nodes of the preference list (4.5).
             request.phase, request.attempt.sends_until_s = ROUTED, math.inf
             await self._writer.wait_for_disk(request)
             self._writer.store_and_send(request)
         # 4. Answer when W nodes have stored it (4.5). In place of a node that fails, a stand-in
         #    stores it with a hint (4.6, `write.py`).
-        await self._writer.until_met(request)
+        await self._writer.wait_for_quorum(request)
 
     # -- 1. the coordinator ------------------------------------------------------------------------
 
@@ -130,32 +132,32 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
     ) -> PutRequest[PutDone]:
         decode_value(message.value)
         context = decode_context(message.context) if message.context else {}
-        put = Store(message.key, message.value, context, _conflicts(message.policy))
+        put = PutChange(message.key, message.value, context, _conflicts(message.policy))
         request = PutRequest(
             self._begin, self._reply, key, put.key, asked.deadline_s, steps=self, change=put
         )
         request.write, request.return_state = quorum, message.return_state
-        request.forwarded = Sender(asked.node, message)
+        request.forwarded = ForwardingPeer(asked.node, message)
         return request
 
     # -- 2. the context ----------------------------------------------------------------------------
 
     def admit(self, request: _Put, _route: Route) -> FallbackReason | None:
-        if isinstance(request.change.context, Heads):
+        if isinstance(request.change.context, ShortContext):
             return FallbackReason.CONTEXT
         request.attempt.sends_until_s = self._ctx.loop.time() + self._ctx.cluster.stragglers_s_max
         return None
 
-    async def whole(
+    async def expand_context(
         self, key: bytes, context: Context, quorum: WriteQuorum, deadline_s: float
     ) -> Context:
-        """A client's context with the dots that it leaves out, if it names only `Heads`."""
-        if not isinstance(context, Heads):
+        """A client's context with the dots that it leaves out, if it names only `ShortContext`."""
+        if not isinstance(context, ShortContext):
             return context
         ctx = self._ctx
         slots = self._view.route(key, quorum.n, sloppy=quorum.sloppy).slots
         timeout_s = min(ctx.config.replica_timeout_s, max(deadline_s - ctx.loop.time(), 0.0))
-        return await self._contexts.whole(key, context, slots, timeout_s)
+        return await self._contexts.expand(key, context, slots, timeout_s)
 
     def rekey(self, request: _Put) -> None:
         request.change = put = replace(request.change, key=request.encoded)
@@ -164,14 +166,14 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
 
     # -- 3. the new version ------------------------------------------------------------------------
 
-    def change(self, request: _Put) -> MakeState:
+    def make_state_function(self, request: _Put) -> MakeState:
         return partial(self._writer.versions.state_after, request.change)
 
-    def detached(self, request: _Put, check: Callable[[bytes], None]) -> bytes:
+    def state_without_local_copy(self, request: _Put, check: Callable[[bytes], None]) -> bytes:
         request.attempt.is_forgotten = request.change.replaces_for_good
-        return self._writer.versions.detached(request.change, check)
+        return self._writer.versions.state_without_local_copy(request.change, check)
 
-    def changed(self, request: _Put) -> NextStep:
+    def next_step(self, request: _Put) -> NextStep:
         return NextStep.SEND if request.attempt.written else NextStep.ANSWER
 
     # -- 4. the answer -----------------------------------------------------------------------------

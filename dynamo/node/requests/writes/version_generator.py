@@ -60,7 +60,7 @@ If disk space was low, the pause ends as soon as space is freed.
 """
 
 
-class Store(Struct):
+class PutChange(Struct):
     """The change of a put, a touch or a delete: `value` replaces what `context` covers.
 
     Key and value are encoded.
@@ -120,7 +120,9 @@ class VersionGenerator:
         self._pause_s = PAUSE_S_MIN
         self._is_paused_for_space = False
 
-    def state_after(self, put: Store, state: Siblings, actor: Actor, minted_count: int) -> Siblings:
+    def state_after(
+        self, put: PutChange, state: Siblings, actor: Actor, minted_count: int
+    ) -> Siblings:
         """The state of the local copy after a write.
 
         Raises:
@@ -187,7 +189,7 @@ class VersionGenerator:
                 self._detached_actors.forget(key)
         return states
 
-    def detached(self, put: Store, check: Callable[[bytes], None]) -> bytes:
+    def state_without_local_copy(self, put: PutChange, check: Callable[[bytes], None]) -> bytes:
         """Version a write without using a local copy of its key (a *detached* write).
 
         Returns the encoded state, which includes all that this node knows of the key.
@@ -218,7 +220,7 @@ class VersionGenerator:
         *,
         replaces_for_good: bool = False,
     ) -> bytes:
-        """As `detached`, for any change of the `known` state of an encoded key.
+        """As `state_without_local_copy`, for any change of the `known` state of an encoded key.
 
         Unless it `replaces_for_good`, its result stays in memory for the next change to start from.
         """
@@ -237,14 +239,14 @@ class VersionGenerator:
         (actors.replace if replaces_for_good else actors.write)(key, checked)
         return encoded
 
-    def take_back(self, key: bytes, state: bytes) -> bool:
+    def discard_unsent(self, key: bytes, state: bytes) -> bool:
         """Drop a detached write that no node stored. Returns False if a node may have stored it.
 
         Args:
             key: encoded.
-            state: the result of `detached`.
+            state: the result of `state_without_local_copy`.
         """
-        return self._detached_actors.take_back(key, state)
+        return self._detached_actors.discard_unsent(key, state)
 
     def forget(self, key: bytes) -> None:
         """Drop the detached writes of this key, because they may have been replaced elsewhere."""
@@ -258,7 +260,7 @@ class VersionGenerator:
         """Forget all detached writes, because a node that may be their primary is back."""
         self._detached_actors.forget_all()
 
-    def _check_size(self, put: Store, state: Siblings, after: Siblings) -> None:
+    def _check_size(self, put: PutChange, state: Siblings, after: Siblings) -> None:
         siblings = len(after)
         size = len(put.value)
         if siblings > 1:

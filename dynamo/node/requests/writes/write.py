@@ -53,7 +53,7 @@ from dynamo.errors import (
 )
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
-from dynamo.node.requests.tracing import Replies, TraceRecorder, untraced_account
+from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.chunks import StoreCollectionHint
 from dynamo.rpc.messages.replicas import ReplicaPut
@@ -114,7 +114,7 @@ class Write:
         stand_ins: Callable[[bytes, WriteQuorum], list[NodeId]],
         check_free_space: CheckFreeSpace,
         replaces_until_s: float,
-        notes: TraceRecorder | None = None,
+        trace_recorder: TraceRecorder | None = None,
     ) -> None:
         """Prepare the write; `start` sends it.
 
@@ -129,7 +129,7 @@ class Write:
             check_free_space: checks whether this node can keep a hint.
             replaces_until_s: loop time after which no node is replaced, because the write may have
                 been deleted and collected since.
-            notes: the record for the receipt, if the client wants one.
+            trace_recorder: the record for the receipt, if the client wants one.
 
         Raises:
             QuorumError: too few nodes can be asked. The request had no effect (`definite`).
@@ -147,7 +147,7 @@ class Write:
         self._began_s = ctx.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
-        self._notes = notes
+        self._trace_recorder = trace_recorder
         self._state = self._condition = b""
         # Whether the write is certainly stored nowhere: no failure so far has left that open, and
         # no hint was stored.
@@ -193,7 +193,7 @@ class Write:
 
     @property
     def _is_settled(self) -> bool:
-        return self._tally.settled and not self._hints_awaited
+        return self._tally.all_replied and not self._hints_awaited
 
     def check(self, state: bytes) -> None:
         """Before the start: if this node is a stand-in without space for the hint, replace it.
@@ -223,8 +223,8 @@ class Write:
         """Ask all nodes except `stored_by`, which stores the write itself and calls `on_reply`."""
         self._state, self._condition = state, condition
         self._counts_own_copy = stored_by is not None
-        if self._notes is not None:
-            self._note_start(self._notes)
+        if self._trace_recorder is not None:
+            self._note_start(self._trace_recorder)
         ctx, request = self._ctx, ReplicaPut(self._key, state, "", self.route.epoch, condition)
         for node, stands_in_for in self._waiting.items():
             if stands_in_for is not None:
@@ -232,7 +232,7 @@ class Write:
             elif node != stored_by:
                 self._send(node, request, ctx.config.replica_timeout_s, self.on_reply)
         if len(self._waiting) < len(self._preference.primaries):
-            self._keep_hints_for_unplaced()
+            self._hint_primaries_without_stand_in()
 
     def take_over(
         self, state: bytes, began_s: float, stored: Replies, condition: bytes = b""
@@ -246,12 +246,12 @@ class Write:
             self._replies[node] = stored[node]
             self._tally.succeeded(node)
 
-    def _note_start(self, notes: TraceRecorder) -> None:
-        notes.of_version(clock_of(self._state), self._hooks.term_in(self._condition))
+    def _note_start(self, trace_recorder: TraceRecorder) -> None:
+        trace_recorder.of_version(clock_of(self._state), self._hooks.term_in(self._condition))
         for node, stands_in_for in self._waiting.items():
-            notes.asked(node, stands_in_for)
+            trace_recorder.asked(node, stands_in_for)
 
-    def _keep_hints_for_unplaced(self) -> None:
+    def _hint_primaries_without_stand_in(self) -> None:
         """Keep a hint on this node for each unreachable primary that has no stand-in."""
         placed = {stands_in_for or node for node, stands_in_for in self._waiting.items()}
         for primary in self._preference.primaries:
@@ -278,8 +278,8 @@ class Write:
         if isinstance(reply, DynamoError) and self._waits_for_catch_up(node, reply):
             return
         tally = self._tally
-        if self._notes is not None:
-            self._notes.acknowledged(node, reply)
+        if self._trace_recorder is not None:
+            self._trace_recorder.acknowledged(node, reply)
         place = stands_in_for or node
         if self._has_placement_changed:
             return
@@ -287,7 +287,7 @@ class Write:
         if not isinstance(reply, DynamoError):
             tally.succeeded(node)
         elif type(reply) is PlacementPassed:
-            self._begin_anew(node)
+            self._retry_on_new_epoch(node)
             return
         else:
             tally.failed(node)
@@ -332,7 +332,7 @@ class Write:
         def is_wanted() -> bool:
             return not self.done.done() and ctx.loop.time() <= self._replaces_until_s
 
-        def look() -> None:
+        def poll() -> None:
             if is_wanted() and not is_behind():
                 self._ask(node, NodeId(""))
             else:
@@ -340,7 +340,7 @@ class Write:
 
         if self._waiting[node] or not (is_wanted() and is_behind()):
             return False
-        ctx.loop.call_later(_CATCH_UP_POLL_S, look)
+        ctx.loop.call_later(_CATCH_UP_POLL_S, poll)
         return True
 
     def _may_ask_again(self) -> bool:
@@ -358,7 +358,7 @@ class Write:
             and not self.done.done()
         )
 
-    def _begin_anew(self, node: NodeId) -> None:
+    def _retry_on_new_epoch(self, node: NodeId) -> None:
         """Handle a refusal because the key's replicas have changed: the write is sent again."""
         if self.done.done():
             # Enough old replicas have the write, and the new ones copy it from them. `node` may be
@@ -423,8 +423,8 @@ class Write:
         self._waiting[node] = primary
         self._asked_s[node] = self._ctx.stopwatch_s()
         self._tally.asked(node, primary)
-        if self._notes is not None:
-            self._notes.asked(node, primary)
+        if self._trace_recorder is not None:
+            self._trace_recorder.asked(node, primary)
         self._ask(node, primary)
         return True
 
@@ -460,7 +460,7 @@ class Write:
 
     def _send_hint(self, primary: NodeId, request: ReplicaPut | StoreCollectionHint) -> None:
         self._ctx.counters.hints_kept_by_coordinator += 1
-        note = _ignore if self._notes is None else self._notes.hints(primary)
+        note = _ignore if self._trace_recorder is None else self._trace_recorder.hints(primary)
 
         def kept(node: NodeId, reply: Done | DynamoError) -> None:
             note(node, reply)
@@ -471,10 +471,10 @@ class Write:
         self._hints_awaited += 1
         self._send(self._ctx.me, request, self._ctx.config.replica_timeout_s, kept)
 
-    def account(self) -> QuorumTrace:
+    def reply_trace(self) -> QuorumTrace:
         """What the nodes have answered so far."""
         slots = self._waiting.items()
-        return untraced_account(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)
+        return trace_of_replies(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)
 
     def expire(self) -> None:
         """Report a timeout to the client. The write still goes on to the remaining replicas."""

@@ -20,7 +20,7 @@ def chunked_hash(fields, *, after=EMPTY, actor=b"builder1", leaf_bytes=64):
     body = head_body(
         [Tries(edited(forest, None, items))], pack([Content(Kind.HASH, ContentNode())])
     )
-    seen = {**after.seen(), actor: after.seen().get(actor, 0) + 1}
+    seen = {**after.version_vector(), actor: after.version_vector().get(actor, 0) + 1}
     value = Value(body=body, content_type=CHUNKED, datatype_state=pack((seen, None)))
-    state = after.write(actor, encode_value(value), after.seen(), 0)
+    state = after.write(actor, encode_value(value), after.version_vector(), 0)
     return state, forest.made_under(roots_in(state))

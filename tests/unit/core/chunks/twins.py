@@ -103,7 +103,7 @@ class Twins:
             some = tuple(
                 draw(rng, kind, now_ms, self.expires) for _ in range(rng.choice((1, 1, 2)))
             )
-            context = rng.choice(self.states)[0].seen() if rng.random() < 0.15 else None
+            context = rng.choice(self.states)[0].version_vector() if rng.random() < 0.15 else None
             self.update(at, op.Update(some, context))
         self.compare(at)
 

@@ -131,7 +131,11 @@ class Replica:
         )
         after = updates.state_after_update(before, self.actor, self.floor, update, moment, 2**20)
         self.state, self.floor = after.state, self.floor + 1
-        return None if after.state is before else (self.actor, after.state.seen()[self.actor])
+        return (
+            None
+            if after.state is before
+            else (self.actor, after.state.version_vector()[self.actor])
+        )
 
 
 def commands_in(content, by_dot):
@@ -189,7 +193,7 @@ class Loose:
         number, now_ms = len(self.history), self.now_ms + at.skew_ms
         command, context, seen = draw(self.rng, self.names, number, now_ms), None, at.past
         if command.name.startswith("remove") and self.rng.random() < 0.5:
-            context, seen = read_at.state.seen(), at.past & read_at.past
+            context, seen = read_at.state.version_vector(), at.past & read_at.past
         dot = at.run(command.operation, now_ms, context, settled_ms=self.rng.choice((0, now_ms)))
         if dot is None:
             return
@@ -383,7 +387,8 @@ def claims(rng):
         yield
         found = at.state.merge(rng.choice(others).state)
         if dot is None or any(
-            a != at.actor and n > written.seen().get(a, 0) for a, n in found.seen().items()
+            a != at.actor and n > written.version_vector().get(a, 0)
+            for a, n in found.version_vector().items()
         ):
             return
         yield

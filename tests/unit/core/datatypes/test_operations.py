@@ -162,7 +162,7 @@ def test_only_a_claim_that_succeeds_has_to_be_confirmed(claim):
 def test_a_removal_with_a_context_spares_what_was_added_since():
     copy = Copy()
     copy.run(Add(MAP, (b"old", b"again"), (b"s_set",)))
-    context = copy.state.seen()
+    context = copy.state.version_vector()
     copy.run(Add(MAP, (b"new", b"again"), (b"s_set",)))
     copy.run(Remove(MAP, (b"s_set",)), context=context)
     assert copy.value == {b"s_set": [b"again", b"new"]}

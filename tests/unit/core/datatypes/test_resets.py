@@ -79,7 +79,9 @@ def test_a_logout_stays_final_when_the_next_session_is_replaced_to_free_space():
     leaving.run(Delete(), 2000)
     leaving.run(SetText(b"bob", expires_at_ms=5000), 4000)
     full = leaving.state
-    saving.take(full.write(leaving.actor, tombstone_for(full), full.seen(), leaving.floor))
+    saving.take(
+        full.write(leaving.actor, tombstone_for(full), full.version_vector(), leaving.floor)
+    )
     assert read(saving.state, 9000) is None
 
 

@@ -9,7 +9,7 @@ from dynamo import Client, UsageWarning
 from dynamo.api.contexts import Contexts, context_for_key
 from dynamo.core.codec import bind_context, decode_context, encode_context
 from dynamo.core.ids import Key
-from dynamo.core.siblings import Heads
+from dynamo.core.siblings import ShortContext
 from tests.unit.http.talk import serving
 
 CARTS = "/types/multi/buckets/carts"
@@ -52,10 +52,10 @@ async def test_the_same_dots_count_unbound_but_not_from_another_key(talk, key_ha
 
 
 async def test_a_short_context_is_still_known_as_one(node):
-    key, heads = Key(b"t", b"b", b"k"), Heads({b"an actor": 7})
+    key, heads = Key(b"t", b"b", b"k"), ShortContext({b"an actor": 7})
     encoded = Contexts(node).bound(key, encode_context(heads))
     covered = context_for_key(key, decode_context(encoded))
-    assert (type(covered), covered) == (Heads, heads)
+    assert (type(covered), covered) == (ShortContext, heads)
 
 
 @pytest.mark.parametrize("size_bytes", [1, 2**21])

@@ -460,7 +460,7 @@ async def test_heads_of_a_long_history_are_a_condition_as_the_whole_context_of_b
     assert (await talk.put(K, X_Riak_If_Not_Modified=heads)).status == 409
     key = Key(b"default", b"b", b"k")
     state = await node.coordinator.get(key, ReadQuorum(n=1, r=1), timeout_s=1.0)
-    assert (await talk.put(K, X_Riak_If_Not_Modified=vclock(state.seen()))).status == 204
+    assert (await talk.put(K, X_Riak_If_Not_Modified=vclock(state.version_vector()))).status == 204
 
 
 async def test_a_read_can_be_spared(talk):

@@ -6,7 +6,7 @@ from dynamo.core.ids import Key
 from dynamo.core.receipts import Receipt
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.reports.traffic_log import TrafficLog
-from dynamo.node.requests.observers import Notable
+from dynamo.node.requests.observers import SlowOrFailedRequest
 
 
 @pytest.mark.parametrize(
@@ -15,7 +15,7 @@ from dynamo.node.requests.observers import Notable
 )
 def test_a_failed_write_says_if_it_may_have_taken_effect(kind, definite, is_open):
     log, error = TrafficLog(lambda: 0.0), DeadlineExceeded(definite=definite)
-    log.on_notable(Notable(Key(b"default", b"b", b"k"), kind, 1.0, error, Receipt()))
+    log.on_notable(SlowOrFailedRequest(Key(b"default", b"b", b"k"), kind, 1.0, error, Receipt()))
     (told,) = log.report().notable
     assert told.error.startswith(str(error))
     assert (told.error != str(error)) is is_open

@@ -39,7 +39,7 @@ class Traced:
             b"key",
             route(slots),
             ReadQuorum(n=3, r=r),
-            notes=self.trace.begin_read(N1),
+            trace_recorder=self.trace.begin_read(N1),
         )
         read.start()
         return read
@@ -58,7 +58,7 @@ class Traced:
             stand_ins=lambda key, quorum: list(stand_ins),
             check_free_space=lambda target, key, state: None,
             replaces_until_s=asyncio.get_running_loop().time() + 10.0,
-            notes=self.trace.begin_write(N1),
+            trace_recorder=self.trace.begin_write(N1),
         )
         write.start(STATE, stored_by=N1)
         return write

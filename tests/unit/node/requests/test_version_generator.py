@@ -16,7 +16,7 @@ from dynamo.errors import BadRequest, HintsFull, StorageError
 from dynamo.node.requests.writes.version_generator import (
     OBJECT_BYTES_LARGE,
     SIBLINGS_MANY,
-    Store,
+    PutChange,
     VersionGenerator,
 )
 from dynamo.storage.hints.hints import HintStore
@@ -62,12 +62,12 @@ class _Node:
         return states[0] if states else None
 
     def write_detached(self, new, check=lambda state: None):
-        return self.versions.detached(new, check)
+        return self.versions.state_without_local_copy(new, check)
 
 
-def _new(body=b"v", context=None, conflicts=Conflicts.SIBLINGS) -> Store:
+def _new(body=b"v", context=None, conflicts=Conflicts.SIBLINGS) -> PutChange:
     encoded = encode_value(Value(body=body))
-    return Store(KEY, encoded, context or {}, conflicts)
+    return PutChange(KEY, encoded, context or {}, conflicts)
 
 
 def _actors(state: bytes | None) -> set[bytes]:
@@ -191,14 +191,14 @@ async def test_outages_add_nothing_to_the_clock_where_one_value_is_shown(conflic
         state = node.write_detached(_new(b"%d" % number, conflicts=conflicts))
         at_primaries = at_primaries.merge(decode_siblings(state))
         node.versions.on_return()
-    assert len(at_primaries.seen()) == 1
+    assert len(at_primaries.version_vector()) == 1
     assert [decode_value(value).body for _, value in at_primaries.dots()] == [b"19"]
 
 
 @pytest.mark.parametrize("end", [{"deleted": True}, {"expires_at_ms": 1}], ids=["delete", "expiry"])
 async def test_a_write_in_a_later_outage_leaves_what_has_ended_an_older_value(end):
     node, ending = _Node(), encode_value(Value(body=b"", **end))
-    first = decode_siblings(node.write_detached(Store(KEY, ending, {}, Conflicts.LATEST)))
+    first = decode_siblings(node.write_detached(PutChange(KEY, ending, {}, Conflicts.LATEST)))
     node.versions.on_return()
     second = decode_siblings(node.write_detached(_new(conflicts=Conflicts.LATEST)))
     assert len(first.merge(second)) == 2
@@ -257,7 +257,7 @@ async def test_a_refused_detached_write_is_not_kept():
 async def test_a_write_that_was_taken_back_is_not_part_of_the_next(conflicts):
     node = _Node()
     state = node.write_detached(refused := _new(b"refused", conflicts=conflicts))
-    assert refused.replaces_for_good or node.versions.take_back(KEY, state)
+    assert refused.replaces_for_good or node.versions.discard_unsent(KEY, state)
     after = node.write_detached(_new(b"next"))
     assert [decode_value(value).body for _, value in decode_siblings(after).dots()] == [b"next"]
 
@@ -266,6 +266,6 @@ async def test_a_write_that_is_part_of_the_next_cannot_be_taken_back():
     node = _Node()
     first = node.write_detached(_new(b"one"))
     second = node.write_detached(_new(b"two"))
-    assert not node.versions.take_back(KEY, first)
-    assert node.versions.take_back(KEY, second)
-    assert not node.versions.take_back(KEY, first)
+    assert not node.versions.discard_unsent(KEY, first)
+    assert node.versions.discard_unsent(KEY, second)
+    assert not node.versions.discard_unsent(KEY, first)

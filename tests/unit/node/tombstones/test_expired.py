@@ -64,7 +64,7 @@ async def test_a_key_is_in_the_list_that_its_state_belongs_in():
     owner, state, counts = cluster.owner, EMPTY, []
     deleted, lasting = Value(body=b"", deleted=True), Value(body=b"v")
     for value in (VALUE, encode_value(deleted), VALUE, encode_value(lasting)):
-        state = state.write(A, value, state.seen(), 0)
+        state = state.write(A, value, state.version_vector(), 0)
         await owner.store(cluster.key, encode_siblings(state))
         counts.append((owner.list.held, owner.list.expiring.held))
     assert counts == [(0, 1), (1, 0), (0, 1), (0, 0)]

@@ -10,9 +10,9 @@ import pytest
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.codec import clock_of, encode_context, encode_siblings
 from dynamo.core.ids import Actor, NodeId
-from dynamo.core.siblings import EMPTY, WHOLE_CONTEXT_ACTORS_MAX, Context, Heads, Siblings
+from dynamo.core.siblings import EMPTY, WHOLE_CONTEXT_ACTORS_MAX, Context, ShortContext, Siblings
 from dynamo.errors import PeerLost
-from dynamo.node.requests.writes.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.context_expansion import ContextExpander
 from dynamo.rpc.messages.replicas import CopyHeld
 from tests.unit.core.model_causality import NOTHING_SHOWN, Event, Message, Replica, Shown, World
 
@@ -20,8 +20,10 @@ KEY = b"k"
 A, B, C = (Actor(name * 8) for name in (b"a", b"b", b"c"))
 
 
-def heads_of(state: Siblings) -> Heads:
-    return Heads({actor: counter for actor, (counter, live) in state.entries.items() if live})
+def heads_of(state: Siblings) -> ShortContext:
+    return ShortContext(
+        {actor: counter for actor, (counter, live) in state.entries.items() if live}
+    )
 
 
 class Replicas:
@@ -43,10 +45,10 @@ class Replicas:
         data = bytes(clock_of(encode_siblings(held))) if isinstance(held, Siblings) else held
         asyncio.get_running_loop().call_soon(on_reply, node, CopyHeld(data))
 
-    async def whole(self, heads: Heads) -> Context:
-        contexts = WholeContexts(NodeId("n0"), lambda key: self.own, self.send)
+    async def expand(self, heads: ShortContext) -> Context:
+        contexts = ContextExpander(NodeId("n0"), lambda key: self.own, self.send)
         slots = [Slot(node, None) for node in (NodeId("n0"), *self.others)]
-        return await contexts.whole(KEY, heads, slots, 1.0)
+        return await contexts.expand(KEY, heads, slots, 1.0)
 
 
 # -- against causal histories --------------------------------------------------------------------
@@ -55,7 +57,7 @@ class Replicas:
 class Given(NamedTuple):
     """What a client got from a read."""
 
-    heads: Heads
+    heads: ShortContext
     whole: Context
     past: frozenset[Event]
 
@@ -77,7 +79,7 @@ class Clients:
         one, two = self.replica(), self.replica()
         state = one.state.merge(two.state)
         past = one.history.merge(two.history).known
-        self.given.append(Given(heads_of(state), state.seen(), past))
+        self.given.append(Given(heads_of(state), state.version_vector(), past))
 
     async def put_blindly(self) -> None:
         self.world.put(self.replica(), NOTHING_SHOWN)
@@ -90,7 +92,7 @@ class Clients:
         everything = replica.state.merge(others[0]).merge(others[1])
         if not everything.clock().has_seen(given.heads):
             return  # nobody knows what they have replaced
-        context = await Replicas(replica.state, [*others]).whole(given.heads)
+        context = await Replicas(replica.state, [*others]).expand(given.heads)
         covered = world.covered(context)
         assert given.past - world.collected <= covered
         with_heads, with_whole = (
@@ -135,35 +137,35 @@ async def test_heads_cover_the_same_as_the_complete_context_in_random_histories(
 # -- the nodes that are asked --------------------------------------------------------------------
 
 OLD = EMPTY.write(A, b"old", {}, 0)
-NEW = OLD.write(B, b"new", OLD.seen(), 0)
-LATER = NEW.write(C, b"later", NEW.seen(), 0)
+NEW = OLD.write(B, b"new", OLD.version_vector(), 0)
+LATER = NEW.write(C, b"later", NEW.version_vector(), 0)
 
 
 async def test_nobody_is_asked_where_the_own_copy_has_seen_the_heads() -> None:
     replicas = Replicas(LATER, [OLD, OLD])
-    assert await replicas.whole(heads_of(NEW)) == {A: 1, B: 1}
+    assert await replicas.expand(heads_of(NEW)) == {A: 1, B: 1}
     assert not replicas.asked
 
 
 async def test_a_replica_that_has_seen_the_heads_tells_what_they_replaced() -> None:
     replicas = Replicas(OLD, [OLD, NEW])
-    assert await replicas.whole(heads_of(NEW)) == {A: 1, B: 1}
+    assert await replicas.expand(heads_of(NEW)) == {A: 1, B: 1}
     assert replicas.asked == ["n1", "n2"]
 
 
 async def test_a_silent_replica_is_not_waited_for_once_another_has_seen_the_heads() -> None:
     replicas = Replicas(OLD, [None, NEW])
-    assert await replicas.whole(heads_of(NEW)) == {A: 1, B: 1}
+    assert await replicas.expand(heads_of(NEW)) == {A: 1, B: 1}
     replicas.silent.pop()()  # its failure comes late, and changes nothing
 
 
 @pytest.mark.parametrize("other", [EMPTY, OLD, b"no clock"])
 async def test_heads_that_nobody_has_seen_cover_themselves(other: Siblings | bytes) -> None:
-    assert await Replicas(OLD, [other]).whole(heads_of(NEW)) == {B: 1}
+    assert await Replicas(OLD, [other]).expand(heads_of(NEW)) == {B: 1}
 
 
 async def test_heads_that_nobody_has_seen_cover_themselves_where_nobody_can_be_asked() -> None:
-    assert await Replicas(EMPTY, []).whole(heads_of(NEW)) == {B: 1}
+    assert await Replicas(EMPTY, []).expand(heads_of(NEW)) == {B: 1}
 
 
 # -- what clients are given ----------------------------------------------------------------------
@@ -172,12 +174,12 @@ async def test_heads_that_nobody_has_seen_cover_themselves_where_nobody_can_be_a
 def test_only_the_context_of_a_long_history_names_heads_alone() -> None:
     state = EMPTY
     for number in range(WHOLE_CONTEXT_ACTORS_MAX):
-        state = state.write(Actor(number.to_bytes(8)), b"v", state.seen(), 0)
-    assert state.context() == state.seen()
-    assert not isinstance(state.context(), Heads)
-    state = state.write(A, b"one", state.seen(), 0).write(B, b"other", {}, 0)
-    assert state.context() == Heads({A: 1, B: 1})
-    assert isinstance(state.context(), Heads)
+        state = state.write(Actor(number.to_bytes(8)), b"v", state.version_vector(), 0)
+    assert state.context() == state.version_vector()
+    assert not isinstance(state.context(), ShortContext)
+    state = state.write(A, b"one", state.version_vector(), 0).write(B, b"other", {}, 0)
+    assert state.context() == ShortContext({A: 1, B: 1})
+    assert isinstance(state.context(), ShortContext)
 
 
 def test_the_context_of_a_hundred_siblings_fits_a_header_after_any_number_of_restarts() -> None:

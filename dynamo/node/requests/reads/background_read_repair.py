@@ -38,7 +38,7 @@ def is_answer(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesHeld]:
     return type(reply) is CopiesHeld and len(reply.data) == keys >= len(reply.skipped)
 
 
-class LateChecks:
+class BackgroundReadRepair:
     """Compares the results of reads with the primaries that were not asked, for read repair."""
 
     def __init__(

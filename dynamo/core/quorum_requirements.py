@@ -1,6 +1,7 @@
-"""A quorum as a list of requirements (`Need`): so many answers from certain nodes or machines.
+"""A quorum as a list of requirements: so many answers from certain nodes or machines.
 
-`Need.got` is where answers are counted: for requests (`tally.py`), lists, queries and regions.
+`QuorumRequirement.count_acks` is where answers are counted: for requests (`tally.py`), lists,
+queries and regions.
 
 While a partition moves from one replica set to another, a request needs its quorum in both. So it
 has a replica in common with every request that knows only one of the sets, and none of them can
@@ -41,7 +42,7 @@ StandIns = Mapping[NodeId, NodeId | None]
 _NO_STAND_INS: Final[StandIns] = {}
 
 
-class Need(Struct, frozen=True, eq=False):
+class QuorumRequirement(Struct, frozen=True, eq=False):
     """One requirement of a quorum, such as R or PW.
 
     Attributes:
@@ -58,7 +59,7 @@ class Need(Struct, frozen=True, eq=False):
     among: Set[NodeId] | None = None
     machines: Mapping[NodeId, str] | None = None
 
-    def got(self, nodes: Set[NodeId], stands_in_for: StandIns = _NO_STAND_INS) -> int:
+    def count_acks(self, nodes: Set[NodeId], stands_in_for: StandIns = _NO_STAND_INS) -> int:
         """How many answers from `nodes` count towards this requirement."""
         if self.among is not None:
             nodes = {node for node in nodes if (stands_in_for.get(node) or node) in self.among}
@@ -76,41 +77,55 @@ class Shortfall(NamedTuple):
 
 
 def first_unmet(
-    needs: Iterable[Need], nodes: Set[NodeId], stands_in_for: StandIns = _NO_STAND_INS
+    requirements: Iterable[QuorumRequirement],
+    nodes: Set[NodeId],
+    stands_in_for: StandIns = _NO_STAND_INS,
 ) -> Shortfall | None:
     """The first requirement that answers from `nodes` do not meet; None if they are a quorum."""
-    for need in needs:
-        if (got := need.got(nodes, stands_in_for)) < need.count:
-            return Shortfall(need.what, need.count, got)
+    for requirement in requirements:
+        if (got := requirement.count_acks(nodes, stands_in_for)) < requirement.count:
+            return Shortfall(requirement.what, requirement.count, got)
     return None
 
 
-def choose(needs: Iterable[Need], primaries: Sequence[NodeId]) -> list[NodeId]:
+def choose(requirements: Iterable[QuorumRequirement], primaries: Sequence[NodeId]) -> list[NodeId]:
     """Choose the primaries to ask: for each requirement, the first ones that satisfy it."""
     chosen: list[NodeId] = []
-    for need in needs:
-        chosen += [node for node in primaries if need.got({node})][: need.count]
+    for requirement in requirements:
+        chosen += [node for node in primaries if requirement.count_acks({node})][
+            : requirement.count
+        ]
     return [*dict.fromkeys(chosen)]
 
 
-def needs_of(
+def requirements_of(
     quorum: ReadQuorum | WriteQuorum, slots: Slots, sets: Sets, machines: Mapping[NodeId, str]
-) -> Sequence[Need]:
+) -> Sequence[QuorumRequirement]:
     """All quorum requirements of a request to the nodes in `slots`.
 
     During a move, they apply in each replica set and to both sets together. `node_confirms` also
     counts distinct machines.
     """
-    needs = _needs(quorum)
+    requirements = _requirements(quorum)
     if sets:
-        is_sloppy = quorum.sloppy and not any(need.of_primaries for need in needs)
-        needs = (*in_each_set(needs, quorum.n, sets, slots if is_sloppy else ()), *needs)
+        is_sloppy = quorum.sloppy and not any(
+            requirement.of_primaries for requirement in requirements
+        )
+        requirements = (
+            *in_each_set(requirements, quorum.n, sets, slots if is_sloppy else ()),
+            *requirements,
+        )
     if machines and quorum.node_confirms > 1:
-        needs = (*needs, Need("node_confirms", quorum.node_confirms, machines=machines))
-    return needs
+        requirements = (
+            *requirements,
+            QuorumRequirement("node_confirms", quorum.node_confirms, machines=machines),
+        )
+    return requirements
 
 
-def in_each_set(needs: Sequence[Need], n: int, sets: Sets, sloppy_slots: Slots = ()) -> list[Need]:
+def in_each_set(
+    requirements: Sequence[QuorumRequirement], n: int, sets: Sets, sloppy_slots: Slots = ()
+) -> list[QuorumRequirement]:
     """Scale requirements that are given for `n` replicas to each replica set.
 
     For a sloppy quorum, a set needs no more answers than it has nodes or stand-ins in
@@ -119,31 +134,33 @@ def in_each_set(needs: Sequence[Need], n: int, sets: Sets, sloppy_slots: Slots =
     return [
         replace(one, count=min(scaled_quorum(one.count, len(nodes), n), most), among=nodes)
         for nodes, most in (_counted(sets, sloppy_slots) if sets else ())
-        for one in needs
+        for one in requirements
     ]
 
 
-def majorities(sets: Sets, w: int = 0, n: int = 1) -> list[Need]:
+def majorities(sets: Sets, w: int = 0, n: int = 1) -> list[QuorumRequirement]:
     """Require a majority of the primaries in each replica set, or `w` of `n` if that is more."""
     return [
-        Need("PW", max(majority(len(nodes)), scaled_quorum(w, len(nodes), n)), True, nodes)
+        QuorumRequirement(
+            "PW", max(majority(len(nodes)), scaled_quorum(w, len(nodes), n)), True, nodes
+        )
         for nodes in sets
     ]
 
 
-def fewest(needs: Iterable[Need]) -> tuple[int, Set[NodeId] | None] | None:
+def min_acks(requirements: Iterable[QuorumRequirement]) -> tuple[int, Set[NodeId] | None] | None:
     """Reduce the requirements to (count, nodes), for the batched fast path.
 
     Any `count` primaries among `nodes` meet them all; `nodes` is None if every primary counts.
     Returns None if distinct machines are required, which only a `Tally` can count.
     """
     count, among = 0, None
-    for need in needs:
-        if need.machines is not None:
+    for requirement in requirements:
+        if requirement.machines is not None:
             return None
-        if need.among is not None:
-            among = need.among if among is None else among & need.among
-        count = max(count, need.count)
+        if requirement.among is not None:
+            among = requirement.among if among is None else among & requirement.among
+        count = max(count, requirement.count)
     return count, among
 
 
@@ -153,17 +170,25 @@ def scaled_quorum(needed: int, nodes: int, n: int) -> int:
 
 
 @lru_cache
-def _needs(quorum: ReadQuorum | WriteQuorum) -> tuple[Need, ...]:
+def _requirements(quorum: ReadQuorum | WriteQuorum) -> tuple[QuorumRequirement, ...]:
     """The needs of a quorum, in the order in which Riak's errors name them."""
-    confirms = Need("node_confirms", quorum.node_confirms)
+    confirms = QuorumRequirement("node_confirms", quorum.node_confirms)
     if isinstance(quorum, WriteQuorum):
-        durable = Need("DW", max(quorum.dw, 1))
-        needs = [Need("PW", quorum.pw, True), confirms, Need("W", quorum.w), durable]
+        durable = QuorumRequirement("DW", max(quorum.dw, 1))
+        requirements = [
+            QuorumRequirement("PW", quorum.pw, True),
+            confirms,
+            QuorumRequirement("W", quorum.w),
+            durable,
+        ]
     else:
-        primaries, nodes = Need("PR", quorum.pr, True), Need("R", max(quorum.r, 1))
-        needs = [primaries, nodes] if quorum.pr >= quorum.r else [nodes, primaries]
-        needs.append(confirms)
-    return tuple(need for need in needs if need.count > 0)
+        primaries, nodes = (
+            QuorumRequirement("PR", quorum.pr, True),
+            QuorumRequirement("R", max(quorum.r, 1)),
+        )
+        requirements = [primaries, nodes] if quorum.pr >= quorum.r else [nodes, primaries]
+        requirements.append(confirms)
+    return tuple(requirement for requirement in requirements if requirement.count > 0)
 
 
 def _counted(sets: Sets, sloppy_slots: Slots) -> list[tuple[Set[NodeId], int]]:

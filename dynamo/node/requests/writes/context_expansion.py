@@ -36,14 +36,14 @@ from collections.abc import Callable, Iterable
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.codec import decode_clock
 from dynamo.core.ids import NodeId
-from dynamo.core.siblings import Clock, Context, Heads, Siblings, join_contexts
+from dynamo.core.siblings import Context, DottedVersionVector, ShortContext, Siblings, join_contexts
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.calls import Send, fan_out
 from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet
 
 
-class WholeContexts:
-    """Expands a client's short context (`Heads`) by the older dots that its values had replaced."""
+class ContextExpander:
+    """Expands a client's `ShortContext` by the older dots that its values had replaced."""
 
     def __init__(self, me: NodeId, known: Callable[[bytes], Siblings], send: Send) -> None:
         """Keep the functions that look up a key's clock, locally and on other nodes.
@@ -57,8 +57,8 @@ class WholeContexts:
         self._known = known
         self._send = send
 
-    async def whole(
-        self, key: bytes, heads: Heads, slots: Iterable[Slot], timeout_s: float
+    async def expand(
+        self, key: bytes, heads: ShortContext, slots: Iterable[Slot], timeout_s: float
     ) -> Context:
         """All dots, live or gone, that the client with these heads was shown.
 
@@ -72,11 +72,16 @@ class WholeContexts:
         if not clock.has_seen(heads):
             others = [slot for slot in slots if slot.node != self._me]
             clock = await self._ask(key, heads, clock, others, timeout_s)
-        return join_contexts(clock.gone(), heads)
+        return join_contexts(clock.superseded_dots(), heads)
 
     async def _ask(
-        self, key: bytes, heads: Heads, clock: Clock, slots: list[Slot], timeout_s: float
-    ) -> Clock:
+        self,
+        key: bytes,
+        heads: ShortContext,
+        clock: DottedVersionVector,
+        slots: list[Slot],
+        timeout_s: float,
+    ) -> DottedVersionVector:
         """Merge the clocks of other nodes into `clock`, until it has seen the heads."""
 
         def merge(_: NodeId, reply: CopyHeld | DynamoError) -> bool:
@@ -92,9 +97,9 @@ class WholeContexts:
         return clock
 
 
-def _clock_in(reply: CopyHeld) -> Clock:
+def _clock_in(reply: CopyHeld) -> DottedVersionVector:
     """The clock in a replica's answer; an empty one if it does not decode."""
     try:
         return decode_clock(reply.data)
     except CodecError:
-        return Clock(entries={})
+        return DottedVersionVector(entries={})
