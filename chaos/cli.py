@@ -14,22 +14,22 @@ import click
 from rich.console import Console
 from rich.table import Column, Table
 
+from chaos.checkers.findings import Verdict
 from chaos.checkers.history.entries import BYTES_MAX
 from chaos.checkers.history.judging import LEVELS, decide, judge
 from chaos.checkers.history.reading import read_history
 from chaos.commands import exec_, new
 from chaos.errors import LabError, RecordingError, SettingError
-from chaos.experiments.catalogue import ALL_CUTS, EXPERIMENTS, SETS
+from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, SETS
+from chaos.experiments.catalogue.matrix import FAULTS, Matrix
+from chaos.experiments.catalogue.soak import Soak
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.matrix import FAULTS, Matrix
-from chaos.experiments.soak import Soak
-from chaos.model.findings import Verdict
-from chaos.model.links import CutKind, Link
+from chaos.experiments.runner import batch, files
+from chaos.experiments.runner.doctor import examine
+from chaos.experiments.trial.deployments.startup import Wiring
+from chaos.faults.links import CutKind, Link
 from chaos.report.build import write
 from chaos.report.checked import show_checked
-from chaos.run import batch, files
-from chaos.run.doctor import examine
-from chaos.trial.cluster import Wiring
 
 STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}
 """Exit status; 2 is what a wrong command line ends with, and a lab that cannot do its work."""

@@ -10,11 +10,11 @@ from typing import Final
 
 import click
 
-from chaos.breakable.execution import Execution, turns
-from chaos.breakable.wiring import NODES_MAX
+from chaos.clusters.real.startup import NODES_MAX
 from chaos.errors import LabError, SettingError
 from chaos.experiments.file_format import TEMPLATE
-from chaos.model.verbs import FaultSpec
+from chaos.faults.fault import FaultSpec
+from chaos.testing.exec_command import Execution, turns
 from dynamo.errors import DynamoError
 from dynamo.local.cluster_directory import NODES_DEFAULT
 

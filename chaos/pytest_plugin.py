@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 if find_spec("pytest_dynamo_kv") is None:  # a checkout that is only on the path
-    sys.path.append(str(Path(__file__).with_name("plugin")))
+    sys.path.append(str(Path(__file__).parent / "testing" / "plugin"))
 
 import pytest_dynamo_kv
 from pytest_dynamo_kv import dynamo_cluster, dynamo_simulation

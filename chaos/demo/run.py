@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
+from chaos.clusters.proxies.toxiproxy.install import Say
 from chaos.demo.address import published
 from chaos.demo.server import Demo
-from chaos.toxiproxy.getting import Say
 from dynamo.process.signals import on_stop_signals, run_unless_stopped
 
 

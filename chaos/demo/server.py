@@ -13,12 +13,12 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from chaos.breakable.control import ClusterControl
+from chaos.clusters.control import ClusterControl
+from chaos.clusters.host.ports import HOST, is_free
+from chaos.clusters.proxies.toxiproxy.install import Say
 from chaos.demo.page.routes import add_page
 from chaos.errors import LabError, SettingError
-from chaos.host.ports import HOST, is_free
-from chaos.model.verbs import FaultSpec
-from chaos.toxiproxy.getting import Say
+from chaos.faults.fault import FaultSpec
 from dynamo.errors import DynamoError
 from dynamo.net.browser_guard import refusal_reason
 

@@ -10,12 +10,12 @@ from typing import ClassVar
 
 from msgspec.structs import replace
 
-from chaos.checkers.rules import standard
-from chaos.model.findings import Findings, RuleOutcome, joined
-from chaos.model.recording import Recording, Trial
-from chaos.trial.plan import TrialPlan
-from chaos.trial.playing import play
-from chaos.trial.stage import Stage
+from chaos.checkers.findings import Findings, RuleOutcome, joined
+from chaos.checkers.recordings.recording import Recording, Trial
+from chaos.checkers.rules.standard import standard
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.plan import TrialPlan
+from chaos.experiments.trial.run_plan import play
 
 Expectation = Callable[[Sequence[Trial]], Findings]
 """Measures something in all trials, and reports it as rules, figures, tables and words."""
@@ -85,7 +85,7 @@ class Experiment(ABC):
         experiment may ignore them.
         """
 
-    async def perform(self, stage: Stage) -> None:
+    async def perform(self, stage: TrialContext) -> None:
         """Run the load and the faults of one trial; the caller starts and ends the cluster."""
         await play(stage)
 

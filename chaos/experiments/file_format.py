@@ -7,9 +7,9 @@ from typing import Annotated, Any, Final, Literal, TypeVar, get_args
 import msgspec
 from msgspec import Meta, Struct
 
+from chaos.checkers.recordings.modes import ConsistencyMode, N
 from chaos.errors import SettingError
-from chaos.model.modes import Mode, N
-from chaos.model.verbs import FaultSpec
+from chaos.faults.fault import FaultSpec
 from dynamo.core.typos import suspected_name
 
 TEMPLATE: Final = """\
@@ -64,7 +64,7 @@ class Load(Struct, frozen=True):
     read_fraction: Annotated[float, Meta(ge=0, lt=1, description="from 0 to below 1")] = 0.5
 
 
-class TimedFault(Struct, frozen=True):
+class FaultTable(Struct, frozen=True):
     """A `[[faults]]` table: one fault. `at_s` counts from the end of the fault-free phase."""
 
     fault: Annotated[str, Meta(description='a text such as "split n1,n2 n3,n4,n5"')]
@@ -107,16 +107,18 @@ class Quorum(Struct, frozen=True):
     expect: Limits = Limits()
 
     @property
-    def mode(self) -> Mode:
-        """These settings as the `Mode` that the lab's clients take."""
+    def mode(self) -> ConsistencyMode:
+        """These settings as the `ConsistencyMode` that the lab's clients take."""
         counts = {"r": self.r, "w": self.w, "pr": self.pr, "pw": self.pw, "n": self.n}
-        return msgspec.convert({**counts, "sloppy": self.sloppy, "conflicts": self.conflicts}, Mode)
+        return msgspec.convert(
+            {**counts, "sloppy": self.sloppy, "conflicts": self.conflicts}, ConsistencyMode
+        )
 
 
 class ExperimentFile(Struct, frozen=True):
     """The parsed content of an experiment file."""
 
-    faults: tuple[TimedFault, ...]
+    faults: tuple[FaultTable, ...]
     quorums: tuple[Quorum, ...]
     nodes: Annotated[int, Meta(ge=N, le=12, description=f"a whole number from {N} to 12")] = 5
     load: Load = Load()
@@ -126,7 +128,7 @@ class ExperimentFile(Struct, frozen=True):
         """The names of the nodes: n1, n2, ..."""
         return tuple(f"n{number}" for number in range(1, self.nodes + 1))
 
-    def spec(self, timed: TimedFault) -> FaultSpec:
+    def spec(self, timed: FaultTable) -> FaultSpec:
         """Parse one of the file's faults. The nodes that a split omits become one more side."""
         return FaultSpec.parse(timed.fault).among(self.names)
 
@@ -134,7 +136,7 @@ class ExperimentFile(Struct, frozen=True):
 _PLACES: Final[Mapping[type[Struct], str]] = {
     ExperimentFile: "at the top, before the first table",
     Load: "in [load]",
-    TimedFault: "in [[faults]]",
+    FaultTable: "in [[faults]]",
     Quorum: "in [[quorums]]",
     Limits: "in expect = { ... } of [[quorums]]",
 }

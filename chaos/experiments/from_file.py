@@ -8,23 +8,23 @@ from contextlib import AsyncExitStack
 from string import ascii_uppercase
 from typing import ClassVar, Final
 
-from chaos.checkers import lost_writes
-from chaos.checkers.last_write_wins import lost_updates
-from chaos.checkers.staleness import read_checks, within
+from chaos.checkers.findings import Findings, RuleOutcome, Table, joined
+from chaos.checkers.recordings.recording import Outcome, Recording, Trial
+from chaos.checkers.recordings.windows import Window, broken, noticed
+from chaos.checkers.rules import lost_writes
+from chaos.checkers.rules.last_write_wins import lost_updates
+from chaos.checkers.rules.staleness import read_checks, within
 from chaos.checkers.support.messages import listed, stated
+from chaos.clusters.proxies.toxiproxy.api import task_group
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.file_format import PROCESS_VERBS, ExperimentFile, Quorum, TimedFault
-from chaos.experiments.measuring import TAIL_S, as_the_ring_says
-from chaos.model.faults import Scheduled
-from chaos.model.findings import Findings, RuleOutcome, Table, joined
-from chaos.model.links import CutKind, preferred
-from chaos.model.recording import Outcome, Recording, Trial
-from chaos.model.verbs import FaultSpec
-from chaos.model.windows import Window, broken, noticed
-from chaos.toxiproxy.api import together
-from chaos.trial.plan import TrialPlan, crew, in_each
-from chaos.trial.playing import traffics_of
-from chaos.trial.stage import Stage
+from chaos.experiments.file_format import PROCESS_VERBS, ExperimentFile, FaultTable, Quorum
+from chaos.experiments.measurements.availability import TAIL_S, as_the_ring_says
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.plan import TrialPlan, crew, in_each
+from chaos.experiments.trial.run_plan import traffics_of
+from chaos.faults.fault import FaultSpec
+from chaos.faults.links import CutKind, preferred
+from chaos.faults.plans import Scheduled
 from chaos.workloads.registers import Registers
 
 _PREDICTABLE_FAULT_KINDS: Final = frozenset({"split", "cut", "kill", "pause"})
@@ -91,7 +91,7 @@ class FromFile(Experiment):
         )
         return (plan,)
 
-    async def perform(self, stage: Stage) -> None:
+    async def perform(self, stage: TrialContext) -> None:
         # This does not use `playing.play`, because that stops only one node at a time.
         plan, locks = stage.plan, defaultdict[str, asyncio.Lock](asyncio.Lock)
 
@@ -111,7 +111,7 @@ class FromFile(Experiment):
 
         async with stage.load(*traffics_of(plan)):
             await stage.last(plan.calm_s, "all is well")
-            async with together() as group:
+            async with task_group() as group:
                 for time, faults in _steps(self.file).items():
                     group.create_task(step(time, faults))
             await stage.last(plan.after_s, "all is mended")
@@ -144,7 +144,7 @@ def experiment_of(file: ExperimentFile, *, name: str, path: str, text: str) -> F
     return experiment
 
 
-def _caption(file: ExperimentFile, timed: TimedFault) -> str:
+def _caption(file: ExperimentFile, timed: FaultTable) -> str:
     after = f"After {timed.at_s:g} s, for" if timed.at_s else "For"
     return f"{after} {timed.lasts_s:g} s, {file.spec(timed).sentence}."
 

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from chaos.checkers.findings import Judgement
+from chaos.checkers.recordings.recording import Recording
 from chaos.errors import RecordingError
-from chaos.model.findings import Judgement
-from chaos.model.recording import Recording
 from chaos.report.export import junit_of, summary_of
 from chaos.report.notes import Notes
 

@@ -9,9 +9,9 @@ from math import ceil, floor
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from chaos.checkers.uncertainty import CONFIDENCE_PERCENT
-from chaos.model.findings import CapDot, Interval, Table
-from chaos.model.modes import LINEARIZABLE_NAME
+from chaos.checkers.findings import CapDot, Interval, Table
+from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
+from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
 from chaos.report.words import NOTHING, number
 
 QUIET: Final = "none"

@@ -5,10 +5,10 @@ from typing import Final
 from rich.console import Console
 from rich.text import Text
 
+from chaos.checkers.findings import RuleOutcome, Verdict
 from chaos.checkers.history.judging import LEVELS, Judged, decide
 from chaos.checkers.history.reading import History
 from chaos.checkers.support.messages import counted
-from chaos.model.findings import RuleOutcome, Verdict
 from chaos.report.words import clean
 
 _SIGNS: Final = {

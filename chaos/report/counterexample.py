@@ -11,6 +11,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from chaos.checkers.findings import Breach, Judgement, RuleOutcome, deciding
+from chaos.checkers.recordings.recording import Action, Operation, Outcome, Recording, Trial
+from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.counters import (
     HINTS_DELIVERED,
     HINTS_STORED,
@@ -20,9 +23,6 @@ from chaos.checkers.support.counters import (
 )
 from chaos.checkers.support.messages import at, counted, listed, told
 from chaos.checkers.support.spans import extent
-from chaos.model.findings import Breach, Judgement, RuleOutcome, deciding
-from chaos.model.recording import Action, Operation, Outcome, Recording, Trial
-from chaos.model.windows import Window
 from chaos.report.words import short
 
 _NEIGHBOURS: Final = 2

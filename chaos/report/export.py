@@ -5,7 +5,7 @@ from xml.etree import ElementTree
 
 import msgspec
 
-from chaos.model.findings import Availability, Figure, Judgement, RuleOutcome, Verdict
+from chaos.checkers.findings import Availability, Judgement, Measurement, RuleOutcome, Verdict
 from chaos.report.words import banner, clean, number
 
 
@@ -54,7 +54,7 @@ def _cases(judgement: Judgement) -> Iterator[RuleOutcome]:
             yield _compared(f"availability of {one.mode}, side {one.side}, {one.action}s", one, "%")
 
 
-def _compared(name: str, one: Figure | Availability, unit: str) -> RuleOutcome:
+def _compared(name: str, one: Measurement | Availability, unit: str) -> RuleOutcome:
     said = (
         f"measured {number(one.measured, unit)}, predicted {number(one.predicted, unit)},"
         f" may differ by {number(one.tolerance)}"

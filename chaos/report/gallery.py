@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from chaos.model.findings import Judgement
-from chaos.model.recording import Recording, Trial
+from chaos.checkers.findings import Judgement
+from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.report.charts.availability import availability
 from chaos.report.charts.cap_map import cap_map
 from chaos.report.charts.costs import costs

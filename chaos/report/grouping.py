@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from chaos.checkers.findings import RuleOutcome, Verdict, overall
 from chaos.checkers.support.messages import counted
-from chaos.model.findings import RuleOutcome, Verdict, overall
 
 _ORDER: Final = (Verdict.FAIL, Verdict.INVALID, Verdict.PASS)
 _PAST: Final = {Verdict.INVALID: "Undecided", Verdict.FAIL: "Broken", Verdict.PASS: "Held"}

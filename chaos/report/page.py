@@ -7,10 +7,10 @@ from importlib.resources import files
 import jinja2
 from markupsafe import Markup
 
+from chaos.checkers.findings import Judgement, Measurement, RuleOutcome, Verdict
+from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.support.messages import counted
-from chaos.model.findings import Figure, Judgement, RuleOutcome, Verdict
-from chaos.model.links import PAST, CutKind
-from chaos.model.recording import Recording, Trial
+from chaos.faults.links import PAST, CutKind
 from chaos.report.counterexample import counterexamples
 from chaos.report.gallery import Gallery
 from chaos.report.grouping import rules_of
@@ -47,7 +47,7 @@ class _Section:
     opened: bool
     facts: Mapping[str, str]
     rules: tuple[RuleOutcome, ...]
-    figures: tuple[Figure, ...]
+    figures: tuple[Measurement, ...]
     pictures: tuple[_Picture, ...]
     problems: tuple[str, ...]
 
@@ -92,7 +92,7 @@ def environment() -> jinja2.Environment:
     return made
 
 
-def _is_of_run(figure: Figure, recording: Recording) -> bool:
+def _is_of_run(figure: Measurement, recording: Recording) -> bool:
     """Whether a figure belongs at the top: it covers all trials, or there is only one."""
     return not figure.trial or len(recording.trials) <= 1
 

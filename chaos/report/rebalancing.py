@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from matplotlib.ticker import PercentFormatter
 
-from chaos.model.findings import Table
+from chaos.checkers.findings import Table
 from chaos.report.style import FAIL, INK, OK, Chart, KeyLine, beside, panel, rules, sheet
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.ids import NodeId

@@ -15,8 +15,8 @@ from matplotlib.axes import Axes
 from matplotlib.colors import LinearSegmentedColormap
 from matplotlib.figure import Figure
 
-from chaos.model.findings import Table
-from chaos.model.recording import Outcome
+from chaos.checkers.findings import Table
+from chaos.checkers.recordings.recording import Outcome
 from chaos.report.words import clean
 
 INK = "#1f2933"

@@ -10,8 +10,8 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from chaos.model.findings import Availability, Figure, Judgement, Verdict
-from chaos.model.recording import Recording, Trial
+from chaos.checkers.findings import Availability, Judgement, Measurement, Verdict
+from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.report.cap_table import tables_of
 from chaos.report.counterexample import counterexamples
 from chaos.report.grouping import rules_of
@@ -140,7 +140,7 @@ def _rules(judgement: Judgement) -> RenderableType:
     return table
 
 
-def _figures(figures: Sequence[Figure], *, several: bool) -> Table:
+def _figures(figures: Sequence[Measurement], *, several: bool) -> Table:
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
     table.add_column("")
     table.add_column("", overflow="fold")
@@ -158,7 +158,7 @@ def _figures(figures: Sequence[Figure], *, several: bool) -> Table:
     return table
 
 
-def _held(figure: Figure) -> Text:
+def _held(figure: Measurement) -> Text:
     if figure.tolerance is None:
         return Text("")
     verdict = Verdict.PASS if figure.holds else Verdict.FAIL

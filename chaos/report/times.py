@@ -4,9 +4,9 @@ import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from chaos.checkers.recordings.recording import Operation, Trial
+from chaos.checkers.recordings.windows import Window, noticed
 from chaos.checkers.support.spans import extent, merged
-from chaos.model.recording import Operation, Trial
-from chaos.model.windows import Window, noticed
 from chaos.report.words import clean, percent
 
 ROAMING = "roaming"

@@ -4,9 +4,9 @@ from collections.abc import Iterable
 from math import isfinite
 from typing import Final
 
+from chaos.checkers.findings import Measurement, RuleOutcome, Verdict, deciding
 from chaos.checkers.support.messages import counted as counted
 from chaos.checkers.support.messages import listed as listed
-from chaos.model.findings import Figure, RuleOutcome, Verdict, deciding
 
 NOTHING = "-"
 
@@ -58,7 +58,7 @@ def percent(part: int, whole: int) -> float | None:
     return 100 * part / whole if whole else None
 
 
-def apart(figure: Figure) -> str:
+def apart(figure: Measurement) -> str:
     """The signed difference from the prediction."""
     if figure.measured is None or figure.predicted is None:
         return NOTHING

@@ -8,7 +8,7 @@
 The loop's functions for connections and servers are redirected to the simulated network, so any
 library that is built on them works. A socket object can be made and bound, which aiohttp does
 before it hands one to the loop, but it never carries a byte. Starting a thread, or connecting to
-an address outside the simulation, raises `Escaped`.
+an address outside the simulation, raises `RealIoError`.
 """
 
 import asyncio
@@ -24,9 +24,9 @@ from weakref import WeakKeyDictionary
 import aiohttp.connector
 from aiohttp.resolver import ThreadedResolver
 
-from chaos.simulation.ambient import replaced, simulated_time_and_randomness
-from chaos.simulation.connection import End, Host, Tap
+from chaos.simulation.connection import Endpoint, Host, Tap
 from chaos.simulation.interception import Handler, Site, intercepted
+from chaos.simulation.patched_stdlib import replaced, simulated_time_and_randomness
 from chaos.simulation.process import Process, process_in
 from chaos.simulation.sockets import SimulatedServer, SocketInfo
 from chaos.simulation.world import World
@@ -104,7 +104,7 @@ class Application:
         local_addr: tuple[str, int] | None = None,
         all_errors: bool = False,
         **_: object,  # these tune TLS, or choose among a host's addresses, and it has only one
-    ) -> tuple[End, asyncio.BaseProtocol]:
+    ) -> tuple[Endpoint, asyncio.BaseProtocol]:
         if local_addr and local_addr[1]:
             raise self._world.loop.seal.refuse("a connection with a port in local_addr")
         if sock is not None:

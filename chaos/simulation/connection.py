@@ -64,7 +64,7 @@ class Host:
         self.process: Process | None = None
         self.powered = True
         self.listening: dict[int, ProtocolFactory] = {}
-        self.ends: list[End] = []
+        self.ends: list[Endpoint] = []
         self.follows: tuple[str, ...] = ()
         self._ports_used = 49151
 
@@ -73,7 +73,7 @@ class Host:
         self._ports_used += 1
         return self._ports_used
 
-    def keep(self, end: "End") -> None:
+    def keep(self, end: "Endpoint") -> None:
         """Remember a connection, and forget those that are over."""
         self.ends = [other for other in self.ends if not other.gone]
         self.ends.append(end)
@@ -85,8 +85,8 @@ class Pipe:
     def __init__(
         self, loop: VirtualLoop, link: Link, streams: Sequence[Stream], trace: Trace, name: str
     ) -> None:
-        self.receiver: End
-        self.sender: End
+        self.receiver: Endpoint
+        self.sender: Endpoint
         self.link = link
         self.streams = streams
         self.bytes_under_way = 0
@@ -161,7 +161,7 @@ class Pipe:
             self._wait()
 
 
-class End(asyncio.Transport):
+class Endpoint(asyncio.Transport):
     """One end of a simulated connection. To a protocol it looks like asyncio's TCP transport.
 
     Attributes:

@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 
 from chaos.errors import SettingError
-from chaos.model import links
-from chaos.model.faults import ClockOff, Cut, DiskFull, Disturbed, FaultPlan, Killed, Moment, Paused
-from chaos.model.links import Effect, Link, Toxic, ToxicKind
+from chaos.faults import links
+from chaos.faults.links import Link, LinkEffect, Toxic, ToxicKind
+from chaos.faults.plans import ClockOff, Cut, DiskFull, Disturbed, FaultPlan, Killed, Moment, Paused
 from chaos.simulation import links as simulated
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import Machine, World
@@ -28,7 +28,7 @@ class FaultApplier:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self._effects: dict[str, Effect] = {}
+        self._effects: dict[str, LinkEffect] = {}
         self._of_nodes: list[Killed | Paused | ClockOff | DiskFull] = []
         self._numbers = itertools.count()
         self._jitter = world.rng("jitter")
@@ -67,7 +67,7 @@ class FaultApplier:
     # -- the network -----------------------------------------------------------------------------
 
     @contextmanager
-    def _network(self, effect: Effect, said: str) -> Iterator[None]:
+    def _network(self, effect: LinkEffect, said: str) -> Iterator[None]:
         for toxic in (toxic for named in effect.toxics.values() for toxic in named.values()):
             at_once = links.timeout(toxic.stream, 0), links.reset_peer(toxic.stream)
             if toxic.kind is not ToxicKind.LATENCY and toxic not in at_once:

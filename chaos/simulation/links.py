@@ -29,7 +29,7 @@ class Cut(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Weather:
+class LatencyProfile:
     """What latencies are drawn from.
 
     Attributes:
@@ -109,7 +109,9 @@ class Link:
         stalled: to be called in this order when the link is open again.
     """
 
-    def __init__(self, source: str, target: str, weather: Weather, rng: random.Random) -> None:
+    def __init__(
+        self, source: str, target: str, weather: LatencyProfile, rng: random.Random
+    ) -> None:
         self.source = source
         self.target = target
         self.cut: Cut | None = None

@@ -23,6 +23,7 @@ from contextvars import Context
 from itertools import count
 from typing import Any, NoReturn, TypeVar, TypeVarTuple, Unpack
 
+from chaos.simulation.io_guard import Seal, sealed
 from chaos.simulation.process import (
     NumberedFuture,
     NumberedTask,
@@ -30,7 +31,6 @@ from chaos.simulation.process import (
     process_in,
     process_of,
 )
-from chaos.simulation.seal import Seal, sealed
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -232,7 +232,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Another thread has no business here; the own one may call it as `call_soon`.
 
         Raises:
-            Escaped: from another thread.
+            RealIoError: from another thread.
         """
         if threading.get_ident() != self._thread:
             raise self.seal.refuse("call_soon_threadsafe from another thread")
@@ -284,7 +284,7 @@ def simulate(
 
     Raises:
         SimulationStuck: all wait for nothing, or the limit passed.
-        Escaped: something inside reached for the real world.
+        RealIoError: something inside reached for the real world.
         AssertionError: an exception inside that nobody retrieved.
     """
     with _collector_off(), sealed() as seal:

@@ -14,8 +14,8 @@ import math
 import random
 from collections.abc import Container, Iterable, Iterator
 
-from chaos.simulation.connection import End, Host, Pipe
-from chaos.simulation.links import Bottleneck, Cut, Link, Stream, Weather
+from chaos.simulation.connection import Endpoint, Host, Pipe
+from chaos.simulation.links import Bottleneck, Cut, LatencyProfile, Link, Stream
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.process import Process
 from chaos.simulation.trace import Trace
@@ -31,7 +31,7 @@ class Network:
     """All hosts and links of one simulation."""
 
     def __init__(
-        self, loop: VirtualLoop, rng: random.Random, weather: Weather, trace: Trace
+        self, loop: VirtualLoop, rng: random.Random, weather: LatencyProfile, trace: Trace
     ) -> None:
         self.loop = loop
         self.trace = trace
@@ -137,7 +137,7 @@ class Network:
             for link in self._links.values():
                 self._release(link)
 
-    def _ends_between(self, host: str, other: str) -> Iterator[End]:
+    def _ends_between(self, host: str, other: str) -> Iterator[Endpoint]:
         for end in self.host(host).ends:
             if end.get_extra_info("peername")[0] == other:
                 yield end
@@ -154,7 +154,7 @@ class Network:
 
     # -- connections -------------------------------------------------------------------------------
 
-    async def connect(self, source: Host, address: Address, factory: ProtocolFactory) -> End:
+    async def connect(self, source: Host, address: Address, factory: ProtocolFactory) -> Endpoint:
         """Open a connection and return the caller's end; see `Wire.dial`.
 
         Call this in the simulated process of `source`.
@@ -174,8 +174,8 @@ class Network:
         name = f"{near}>{address}"
         out = Pipe(self.loop, there, requests, self.trace, name)
         back_in = Pipe(self.loop, back, replies, self.trace, f"{address}>{near}")
-        client = End(self.loop, process, source, out, near, address, self.trace)
-        server = End(self.loop, target.process, target, back_in, address, near, self.trace)
+        client = Endpoint(self.loop, process, source, out, near, address, self.trace)
+        server = Endpoint(self.loop, target.process, target, back_in, address, near, self.trace)
         out.sender, out.receiver = client, server
         back_in.sender, back_in.receiver = server, client
         source.keep(client)

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
-from chaos.simulation.links import Weather
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.network import Network
 from chaos.simulation.process import Process, ProcessDied
@@ -86,7 +86,7 @@ class Options:
     commit_s: tuple[float, float] = (0.0005, 0.005)
     read_s: tuple[float, float] | None = None
     clocks_ms: int = 0
-    weather: Weather = field(default_factory=Weather)
+    weather: LatencyProfile = field(default_factory=LatencyProfile)
     cluster: ClusterConfig = field(default_factory=ClusterConfig)
     settings: NodeConfig = field(
         default_factory=lambda: NodeConfig(node_id=NodeId("any"), data_dir=Path("any"))

@@ -7,8 +7,8 @@ writes it with that context.
 from random import Random
 from typing import Final
 
-from chaos.access.clients import LabClient
-from chaos.model.modes import Mode
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.sizes import draw_filler_bytes
 from chaos.workloads.workload import Workload
 
@@ -19,7 +19,7 @@ UNSETTLED_MAX: Final = 8
 class Blind(Workload):
     """Blind writes of few keys."""
 
-    def __init__(self, mode: Mode, *, keys: int = 4, name: str = "blind") -> None:
+    def __init__(self, mode: ConsistencyMode, *, keys: int = 4, name: str = "blind") -> None:
         super().__init__(name, mode, keys=keys)
         self._unsettled: dict[tuple[str, str], int] = {}
 

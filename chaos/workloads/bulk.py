@@ -7,8 +7,8 @@ must remain as siblings, which one read of a replica shows.
 from collections.abc import Mapping
 from random import Random
 
-from chaos.access.clients import LabClient
-from chaos.model.modes import Mode
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload, in_turn
 
 
@@ -19,7 +19,7 @@ class Bulk(Workload):
 
     def __init__(
         self,
-        mode: Mode,
+        mode: ConsistencyMode,
         *,
         keys: int = 200,
         each: int = 15,

@@ -8,8 +8,8 @@ from itertools import count
 from random import Random
 from typing import Final
 
-from chaos.access.clients import LabClient
-from chaos.model.modes import Mode
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.elements import elements, payload
 from chaos.workloads.workload import Workload
 
@@ -23,7 +23,12 @@ class Cart(Workload):
     is_sequential = True
 
     def __init__(
-        self, mode: Mode, *, keys: int = 5, remove_fraction: float = 0.3, name: str = "cart"
+        self,
+        mode: ConsistencyMode,
+        *,
+        keys: int = 5,
+        remove_fraction: float = 0.3,
+        name: str = "cart",
     ) -> None:
         """`remove_fraction` of the steps remove an item, if the cart has one."""
         super().__init__(name, mode, keys=keys)

@@ -7,8 +7,8 @@ acknowledged, and are siblings then.
 
 from random import Random
 
-from chaos.access.clients import LabClient
-from chaos.model.modes import Mode
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload
 
 
@@ -18,7 +18,12 @@ class Claims(Workload):
     is_sequential = True
 
     def __init__(
-        self, mode: Mode, *, keys: int = 4, release_fraction: float = 0.3, name: str = "claims"
+        self,
+        mode: ConsistencyMode,
+        *,
+        keys: int = 4,
+        release_fraction: float = 0.3,
+        name: str = "claims",
     ) -> None:
         """`release_fraction` of the steps delete a name's claims."""
         super().__init__(name, mode, keys=keys)

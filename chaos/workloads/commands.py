@@ -5,11 +5,11 @@ from itertools import count
 from random import Random
 from typing import Final
 
-from chaos.access.clients import LabClient
-from chaos.access.redis import Word
-from chaos.model.commands import STRIDE, Verb
-from chaos.model.modes import Mode
-from chaos.model.recording import CONDITION_FAILED, Action, Outcome
+from chaos.checkers.recordings.commands import STRIDE, Verb
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Outcome
+from chaos.workloads.clients.lab_client import LabClient
+from chaos.workloads.clients.redis import Word
 from chaos.workloads.redis_clients import replied
 from chaos.workloads.workload import Workload
 
@@ -30,7 +30,7 @@ class NumberCommands(Workload):
 
     def __init__(
         self,
-        mode: Mode,
+        mode: ConsistencyMode,
         *,
         keys: int,
         database: int,

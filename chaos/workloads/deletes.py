@@ -5,8 +5,8 @@ What was deleted must not come back, and what was written after a delete must no
 
 from random import Random
 
-from chaos.access.clients import LabClient
-from chaos.model.modes import Mode
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload
 
 
@@ -16,7 +16,12 @@ class Deletes(Workload):
     is_sequential = True
 
     def __init__(
-        self, mode: Mode, *, keys: int = 6, delete_fraction: float = 0.6, name: str = "deletes"
+        self,
+        mode: ConsistencyMode,
+        *,
+        keys: int = 6,
+        delete_fraction: float = 0.6,
+        name: str = "deletes",
     ) -> None:
         """Of the steps that find a value, `delete_fraction` delete it."""
         super().__init__(name, mode, keys=keys)

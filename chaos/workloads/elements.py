@@ -7,8 +7,8 @@ the cart is the example). What a write added or removed follows from what it was
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from chaos.model.recording import Operation, Outcome, ReplicaState
-from chaos.model.values import named
+from chaos.checkers.recordings.recording import Operation, Outcome, ReplicaState
+from chaos.checkers.recordings.values import named
 
 _BETWEEN = ","
 

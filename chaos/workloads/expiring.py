@@ -6,8 +6,7 @@ from collections.abc import Mapping
 from random import Random
 from typing import Final
 
-from chaos.access.clients import LabClient
-from chaos.model.expiry import (
+from chaos.checkers.recordings.expiry import (
     EARLY,
     LATE,
     LONG,
@@ -19,8 +18,9 @@ from chaos.model.expiry import (
     TTL_S,
     WRITTEN,
 )
-from chaos.model.modes import Mode
-from chaos.model.recording import Action, Outcome
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import PRELOAD, Workload, in_turn
 
 _LONG_S: Final = 3600.0
@@ -30,12 +30,12 @@ _QUERY_INTERVAL_S: Final = 1.0
 class _KeyAfterKey(Workload):
     """No step begins after `lasts_s`, so that all short TTLs end before the load does."""
 
-    def __init__(self, name: str, mode: Mode, keys: int, lasts_s: float) -> None:
+    def __init__(self, name: str, mode: ConsistencyMode, keys: int, lasts_s: float) -> None:
         super().__init__(name, mode, keys=keys)
         self._left = list(self.keys)
         self._lasts_s, self._until_s = lasts_s, math.inf
 
-    def _next(self, intended_s: float) -> tuple[Mode, str, str, str] | None:
+    def _next(self, intended_s: float) -> tuple[ConsistencyMode, str, str, str] | None:
         self._until_s = min(self._until_s, intended_s + self._lasts_s)
         if not self._left or intended_s > self._until_s:
             return None
@@ -48,7 +48,7 @@ class RivalTtls(_KeyAfterKey):
     The two are concurrent if a fault keeps the first from the second, whose sum shows that.
     """
 
-    def __init__(self, mode: Mode, *, keys: int, lasts_s: float = math.inf) -> None:
+    def __init__(self, mode: ConsistencyMode, *, keys: int, lasts_s: float = math.inf) -> None:
         super().__init__(RIVAL_TTLS, mode, keys, lasts_s)
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
@@ -75,7 +75,7 @@ class Expiring(_KeyAfterKey):
 
     is_indexed = True
 
-    def __init__(self, mode: Mode, *, keys: int, lasts_s: float = math.inf) -> None:
+    def __init__(self, mode: ConsistencyMode, *, keys: int, lasts_s: float = math.inf) -> None:
         super().__init__("expiring", mode, keys, lasts_s)
         self._queried_s = -math.inf
 

@@ -4,9 +4,9 @@ from collections import deque
 from random import Random
 from typing import Final
 
-from chaos.access.clients import LabClient
-from chaos.model.modes import Mode
-from chaos.model.recording import CONDITION_FAILED, Action, Outcome
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Outcome
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.redis_clients import replied
 from chaos.workloads.workload import Workload
 
@@ -19,7 +19,7 @@ _OPEN_MIN: Final = 20
 class Logins(Workload):
     """A step begins a session, or ends the oldest, through the node that the Sentinels name."""
 
-    def __init__(self, mode: Mode, *, keys: int, logout_fraction: float = 0.0) -> None:
+    def __init__(self, mode: ConsistencyMode, *, keys: int, logout_fraction: float = 0.0) -> None:
         super().__init__("logins", mode, keys=keys)
         self.bucket = "15"
         self._logout_fraction = logout_fraction
@@ -35,7 +35,12 @@ class Logins(Workload):
 
 
 async def command(
-    client: LabClient, mode: Mode, workload: str, bucket: str, intended_s: float | None, *words: str
+    client: LabClient,
+    mode: ConsistencyMode,
+    workload: str,
+    bucket: str,
+    intended_s: float | None,
+    *words: str,
 ) -> bool:
     """Send and record a GET, SET or DEL. Returns whether it succeeded."""
     node, action = await client.redis.master(), _ACTIONS[words[0]]

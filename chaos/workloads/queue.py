@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from random import Random
 from typing import Final
 
-from chaos.access.clients import LabClient
-from chaos.checkers.jobs import QUEUE
-from chaos.model.modes import Mode
-from chaos.model.recording import Action, Outcome
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.checkers.rules.jobs import QUEUE
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.redis_clients import replied
 from chaos.workloads.workload import Workload
 
@@ -24,7 +24,7 @@ _FAILURES_MAX: Final = 10
 class JobQueue(Workload):
     """A step pushes a new job, or pops one. Neither is ever sent again."""
 
-    def __init__(self, mode: Mode) -> None:
+    def __init__(self, mode: ConsistencyMode) -> None:
         super().__init__(QUEUE, mode, keys=1)
         self.bucket = "14"
         self._sent = 0

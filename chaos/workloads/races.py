@@ -11,10 +11,10 @@ from itertools import cycle
 from random import Random
 from typing import Final
 
-from chaos.access.clients import LabClient
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Placement
 from chaos.errors import SettingError
-from chaos.model.modes import Mode
-from chaos.model.recording import Placement
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Memory, Workload
 
 READS_AFTER: Final = 2
@@ -31,7 +31,7 @@ class Races(Workload):
 
     def __init__(
         self,
-        mode: Mode,
+        mode: ConsistencyMode,
         *,
         readers: Sequence[str],
         written_at: str,

@@ -4,18 +4,20 @@ import asyncio
 from random import Random
 from typing import Final
 
-from chaos.access.clients import LabClient
-from chaos.access.redis import CommandError, Word
-from chaos.model.expiry import LEASE_S
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import CONDITION_FAILED, Action, Operation, Outcome
+from chaos.checkers.recordings.expiry import LEASE_S
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Operation, Outcome
+from chaos.workloads.clients.lab_client import LabClient
+from chaos.workloads.clients.redis import CommandError, Word
 from chaos.workloads.workload import Workload
 
-REDIS: Final = Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS)
+REDIS: Final = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS)
 """The quorums of a database that nobody has loosened."""
 
-LOOSE: Final = Mode(r=1, w=1, sloppy=True, conflicts=Conflicts.REDIS)
-LINEARIZABLE: Final = Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS, linearizable=True)
+LOOSE: Final = ConsistencyMode(r=1, w=1, sloppy=True, conflicts=Conflicts.REDIS)
+LINEARIZABLE: Final = ConsistencyMode(
+    r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS, linearizable=True
+)
 
 _DATABASES: Final = {"sessions": 0, "counters": 1, "locks": 2, "leases": 3}
 """The loose ones follow these."""
@@ -41,7 +43,9 @@ class RedisClients(Workload):
     Half of the increments and of the attempts to lock are scripts, as libraries send them.
     """
 
-    def __init__(self, mode: Mode, *, name: str, keys: int, by_sentinel: bool = False) -> None:
+    def __init__(
+        self, mode: ConsistencyMode, *, name: str, keys: int, by_sentinel: bool = False
+    ) -> None:
         """`by_sentinel`: a client asks the node that the Sentinels name, not any of its side."""
         super().__init__(name, mode, keys=keys)
         self.bucket = str(_DATABASES[name] + len(_DATABASES) * mode.sloppy)

@@ -7,8 +7,8 @@ so reads and writes are independent requests, and the availability of each can b
 from collections.abc import Mapping
 from random import Random
 
-from chaos.access.clients import LabClient
-from chaos.model.modes import Mode
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.sizes import draw_filler_bytes
 from chaos.workloads.workload import Memory, Workload, in_turn
 
@@ -17,7 +17,12 @@ class Registers(Workload):
     """Reads and writes in a fixed mix, of keys drawn evenly."""
 
     def __init__(
-        self, mode: Mode, *, keys: int = 200, read_fraction: float = 0.5, name: str = "registers"
+        self,
+        mode: ConsistencyMode,
+        *,
+        keys: int = 200,
+        read_fraction: float = 0.5,
+        name: str = "registers",
     ) -> None:
         """`read_fraction` of the steps are reads."""
         super().__init__(name, mode, keys=keys)

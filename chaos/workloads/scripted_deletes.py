@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from random import Random
 from typing import Final
 
-from chaos.access.clients import LabClient, Reply
+from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.errors import ClusterError
-from chaos.model.modes import Mode
+from chaos.workloads.clients.lab_client import LabClient, Reply
 from chaos.workloads.workload import Workload
 
 LOOK: Final = "look"
@@ -35,7 +35,7 @@ class Fate(enum.StrEnum):
 class Doomed(Workload):
     """A step reads a key. The script does the writes and deletes."""
 
-    def __init__(self, mode: Mode, *, each: int = 10, name: str = "doomed") -> None:
+    def __init__(self, mode: ConsistencyMode, *, each: int = 10, name: str = "doomed") -> None:
         """There are `each` keys for each fate."""
         super().__init__(name, mode, keys=each * len(Fate))
         fates = list(Fate)

@@ -10,8 +10,8 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from itertools import count
 from random import Random
 
-from chaos.access.clients import LabClient
-from chaos.model.modes import Mode
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.elements import elements, payload
 from chaos.workloads.workload import Workload
 
@@ -23,7 +23,7 @@ class SetAdd(Workload):
 
     def __init__(
         self,
-        mode: Mode,
+        mode: ConsistencyMode,
         *,
         keys: int = 1,
         lock: asyncio.Lock | None = None,

@@ -8,9 +8,9 @@ import asyncio
 from collections.abc import Mapping
 from random import Random
 
-from chaos.access.clients import LabClient
-from chaos.model.modes import Mode
-from chaos.model.recording import Placement
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Placement
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Memory, Workload
 
 
@@ -22,7 +22,7 @@ class Looks(Workload):
     """
 
     def __init__(
-        self, mode: Mode, *, readers: Mapping[str, float], keys: int, name: str = "looks"
+        self, mode: ConsistencyMode, *, readers: Mapping[str, float], keys: int, name: str = "looks"
     ) -> None:
         """`readers` has each reading client's delay after the acknowledgement."""
         super().__init__(name, mode, keys=keys)

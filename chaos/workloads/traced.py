@@ -8,9 +8,9 @@ from itertools import cycle
 from random import Random
 from typing import Final
 
-from chaos.access.clients import LabClient
-from chaos.model.modes import Mode
-from chaos.model.recording import Placement
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Placement
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Memory, Workload
 from dynamo.core.receipts import QuorumTrace, Receipt
 
@@ -20,7 +20,7 @@ _TOOK: Final = "took_ms"
 class Traced(Workload):
     """A step reads a key through any node, or writes it through any of its primaries, in turn."""
 
-    def __init__(self, mode: Mode, *, keys: int = 40, name: str = "traced") -> None:
+    def __init__(self, mode: ConsistencyMode, *, keys: int = 40, name: str = "traced") -> None:
         """Of the mode, only `conflicts` matters."""
         super().__init__(name, mode, keys=keys)
         self._primaries: dict[str, tuple[str, ...]] = {}

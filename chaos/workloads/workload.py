@@ -11,11 +11,11 @@ from itertools import count, cycle
 from random import Random
 from typing import ClassVar, Final
 
-from chaos.access.clients import LabClient, Reply
-from chaos.access.observer import Place
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Outcome
+from chaos.clusters.observer import ObjectKey
 from chaos.errors import ClusterError
-from chaos.model.modes import Mode
-from chaos.model.recording import Outcome
+from chaos.workloads.clients.lab_client import LabClient, Reply
 from dynamo.core.cluster.ring import hash_of
 from dynamo.core.ids import Key, encode_key
 
@@ -48,13 +48,13 @@ class Workload(ABC):
     is_sequential: ClassVar[bool] = False
     is_indexed: ClassVar[bool] = False
 
-    def __init__(self, name: str, mode: Mode, *, keys: int) -> None:
+    def __init__(self, name: str, mode: ConsistencyMode, *, keys: int) -> None:
         self.name = name
         self.mode = mode
         self.bucket = f"{name}-{mode.slug}"
         self.keys = tuple(f"k{number}" for number in range(keys))
 
-    def objects(self) -> tuple[Place, ...]:
+    def objects(self) -> tuple[ObjectKey, ...]:
         """Bucket type, bucket and key of each of its objects."""
         return tuple((self.mode.bucket_type, self.bucket, key) for key in self.keys)
 

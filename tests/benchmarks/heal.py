@@ -18,9 +18,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from chaos.access.mesh import Mesh, NodePorts
-from chaos.breakable.proxy_server import relay_server
-from chaos.model.links import CutKind, split
+from chaos.clusters.proxies.choice import relay_server
+from chaos.clusters.proxies.mesh import Mesh, NodePorts
+from chaos.faults.links import CutKind, split
 from dynamo.client.client import Client
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError

@@ -16,7 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port
 

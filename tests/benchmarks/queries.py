@@ -14,7 +14,7 @@ import tempfile
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from dynamo import Client, Put
 from dynamo.bench.cpu import cpu_s
 from dynamo.local.cluster import LocalCluster

@@ -17,8 +17,8 @@ from statistics import median
 
 import uvloop
 
-from chaos.host.ports import free_ports
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
+from chaos.clusters.host.ports import free_ports
 from dynamo.bench.cpu import cpu_s
 from dynamo.bench.report import interpreter
 from dynamo.local.cluster import LocalCluster

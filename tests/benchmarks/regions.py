@@ -13,7 +13,7 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from dynamo import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.regions import DelayProxy

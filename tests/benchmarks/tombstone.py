@@ -23,7 +23,7 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port

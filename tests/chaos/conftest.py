@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from chaos.breakable.proxy_server import CHOICES, relay_server
-from chaos.toxiproxy.api import Api
-from chaos.toxiproxy.getting import find_or_get
-from chaos.toxiproxy.server import ProxyServer, ToxiproxyServer
+from chaos.clusters.proxies.choice import CHOICES, relay_server
+from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.toxiproxy.install import find_or_get
+from chaos.clusters.proxies.toxiproxy.server import ProxyServer, ToxiproxyServer
 
 NOWHERE = "http://127.0.0.1:1"
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from chaos.experiments.catalogue import EXPERIMENTS, SETS, named
-from chaos.model.recording import read_run
+from chaos.checkers.recordings.recording import read_run
+from chaos.experiments.catalogue.index import EXPERIMENTS, SETS, named
 
 ROOT = Path(__file__).parents[2]
 

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from chaos.access.probes import NAMES
-from chaos.host.packages import MODULES
-from chaos.run.doctor import examine
+from chaos.clusters.host.packages import MODULES
+from chaos.clusters.proxies.probes import NAMES
+from chaos.experiments.runner.doctor import examine
 from tests.chaos.conftest import NOWHERE
 
 pytestmark = pytest.mark.chaos

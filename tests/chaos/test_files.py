@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from chaos.checkers.recordings.recording import load
 from chaos.cli import main
-from chaos.model.recording import load
 
 ROOT = Path(__file__).parents[2]
 
@@ -40,7 +40,9 @@ def test_only_the_wrong_expectation_fails_and_the_run_outlives_its_file(monkeypa
     Path("quick.toml").unlink()
     [first] = Path("chaos-runs").iterdir()
     first = first.rename("kept")
-    monkeypatch.setattr("chaos.run.batch.missing", lambda: ["matplotlib"])  # pictures take seconds
+    monkeypatch.setattr(
+        "chaos.experiments.runner.batch.missing", lambda: ["matplotlib"]
+    )  # pictures take seconds
     typed("report kept", status=1)
     typed("replay kept", status=1)
     [second] = Path("chaos-runs").iterdir()

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from chaos.breakable import proxy_server
-from chaos.breakable.proxy_server import run_proxy_server
+from chaos.clusters.host.ports import HOST, free_ports
+from chaos.clusters.proxies import choice
+from chaos.clusters.proxies.choice import run_proxy_server
+from chaos.clusters.proxies.toxiproxy import install, installers
+from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.toxiproxy.install import find, find_or_get
+from chaos.clusters.proxies.toxiproxy.installers import RELEASE_URL, Release, Route, RouteFailed
 from chaos.errors import ServerMissing, SettingError
-from chaos.host.ports import HOST, free_ports
-from chaos.toxiproxy import getting, installers
-from chaos.toxiproxy.api import Api
-from chaos.toxiproxy.getting import find, find_or_get
-from chaos.toxiproxy.installers import RELEASE_URL, Release, Route, RouteFailed
 from tests.chaos.test_toxiproxy import listening
 
 pytestmark = pytest.mark.chaos
@@ -64,7 +64,7 @@ async def test_it_is_found_by_name_in_path_in_the_cache_and_where_it_runs(
     assert running is not None
     assert (running.binary, running.running) == (None, toxiproxy.address)
 
-    cached = getting.cached_path(elsewhere(tmp_path))
+    cached = install.cached_path(elsewhere(tmp_path))
     cached.parent.mkdir(parents=True)
     cached.symlink_to(toxiproxy_bin)
     kept = await find(print, elsewhere(tmp_path))
@@ -81,7 +81,7 @@ async def test_it_is_found_by_name_in_path_in_the_cache_and_where_it_runs(
 async def test_each_place_that_fails_is_named_and_the_next_is_tried(toxiproxy_bin, tmp_path):
     old = script(tmp_path / "old" / "toxiproxy-server", "echo toxiproxy-server version 2.3.0")
     other = script(tmp_path / "other" / "toxiproxy-server", "echo I am something else")
-    cached = getting.cached_path(elsewhere(tmp_path))
+    cached = install.cached_path(elsewhere(tmp_path))
     cached.parent.mkdir()
     cached.symlink_to(toxiproxy_bin)
     path, said = f"{old.parent}:{other.parent}", []
@@ -101,7 +101,7 @@ async def test_an_old_server_does_not_hide_a_later_one_in_path(toxiproxy_bin, tm
 
 
 async def test_a_damaged_cache_and_a_wrong_address_are_named(tmp_path):
-    cached, said = getting.cached_path(elsewhere(tmp_path)), []
+    cached, said = install.cached_path(elsewhere(tmp_path)), []
     cached.parent.mkdir()
     cached.touch()
     assert await find(said.append, elsewhere(tmp_path, TOXIPROXY_URL="http://host:port")) is None
@@ -139,7 +139,7 @@ async def test_it_is_got_by_the_first_way_that_leads_to_a_server_that_runs(
     routes = [Route("a fake", no_server), Route("a copy", copied)]
     environment = elsewhere(tmp_path)
     found = await find_or_get(said.append, environment, routes)
-    assert found.binary == getting.cached_path(environment)
+    assert found.binary == install.cached_path(environment)
     assert "I am something else" in heard(said)
     again = await find_or_get(said.append, environment, [Route("never", fails)])
     assert again.binary == found.binary
@@ -154,7 +154,7 @@ async def test_two_that_get_it_at_once_do_not_hurt_each_other(
 
     environment, routes = elsewhere(tmp_path), [Route("a copy", copied)]
     await asyncio.gather(*(find_or_get(print, environment, routes) for _ in range(3)))
-    cached = getting.cached_path(environment)
+    cached = install.cached_path(environment)
     assert list(cached.parent.iterdir()) == [cached]
 
 
@@ -272,7 +272,7 @@ async def test_a_download_that_fails_leads_to_the_relay_and_to_no_build(
                 await asyncio.sleep(0.02)
         await reader.read()
 
-    monkeypatch.setattr(proxy_server, "QUICK_DOWNLOAD_S_MAX", 0.2)
+    monkeypatch.setattr(choice, "QUICK_DOWNLOAD_S_MAX", 0.2)
     monkeypatch.setenv("PATH", str(script(tmp_path / "go", f": >{tmp_path}/built").parent))
     async with listening(free_ports(1)[0], serve) as address:
         monkeypatch.setattr(installers, "RELEASE_URL", f"http://{address}/")

@@ -8,11 +8,14 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from chaos.access.mesh import Mesh, NodePorts
-from chaos.access.probes import FRAME, Answer, Connection
+from chaos.checkers.recordings.recording import TimeBounds
+from chaos.clusters.host.ports import HOST, free_base_port, free_ports
+from chaos.clusters.proxies.mesh import Mesh, NodePorts
+from chaos.clusters.proxies.probes import FRAME, Answer, Connection
+from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.errors import MeshError, SettingError
-from chaos.host.ports import HOST, free_base_port, free_ports
-from chaos.model.links import (
+from chaos.faults.links import (
     AddToxic,
     CutKind,
     Link,
@@ -29,9 +32,6 @@ from chaos.model.links import (
     requests_only,
     split,
 )
-from chaos.model.recording import Edge
-from chaos.toxiproxy.api import Api
-from chaos.toxiproxy.messages import ProxySpec
 from dynamo.core.ids import Address, NodeId
 from tests.cluster.harness import eventually
 
@@ -334,7 +334,7 @@ async def test_an_edge_begins_before_the_first_request_and_ends_after_the_last_r
     monkeypatch.setattr(Api, "apply", noted)
     async with network(proxy_api, clock_s=lambda: float(next(ticks))) as net:
         edge = await net.mesh.cut("pair", between(N1, N2), CutKind.DROP)
-    assert edge == Edge(from_s=min(taken) - 1.0, until_s=max(taken) + 1.0)
+    assert edge == TimeBounds(from_s=min(taken) - 1.0, until_s=max(taken) + 1.0)
     assert len(taken) == 8
 
 

@@ -7,11 +7,11 @@ from contextlib import asynccontextmanager, closing, suppress
 import aiohttp
 import pytest
 
-from chaos.breakable.proxy_server import relay_server
-from chaos.host.ports import HOST, free_ports
-from chaos.model.links import STALL_MS, Stream, latency, timeout
-from chaos.relay.proxy import Proxy
-from chaos.toxiproxy.messages import ProxySpec
+from chaos.clusters.host.ports import HOST, free_ports
+from chaos.clusters.proxies.choice import relay_server
+from chaos.clusters.proxies.relay.proxy import Proxy
+from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
+from chaos.faults.links import STALL_MS, Stream, latency, timeout
 from dynamo.core.ids import Address
 from tests.chaos.test_toxiproxy import listening
 from tests.cluster.harness import eventually

@@ -5,10 +5,10 @@ from contextlib import aclosing
 
 import pytest
 
-from chaos.access.redis import CommandError, RedisClient, Servers
-from chaos.experiments.leader import Leader, _faults
-from chaos.host.waiting import until
-from chaos.trial.cluster import Wiring, opened
+from chaos.clusters.host.waiting import until
+from chaos.experiments.catalogue.leader import Leader, _faults
+from chaos.experiments.trial.deployments.startup import Wiring, opened
+from chaos.workloads.clients.redis import CommandError, RedisClient, Servers
 from dynamo.core.ids import Address
 
 pytestmark = pytest.mark.chaos

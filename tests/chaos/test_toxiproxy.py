@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from chaos.access.probes import NAMES, PRIMITIVES, Scratch, observe, prove
+from chaos.clusters.host.ports import free_ports
+from chaos.clusters.proxies.probes import NAMES, PRIMITIVES, EchoServer, observe, prove
+from chaos.clusters.proxies.toxiproxy import server
+from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
+from chaos.clusters.proxies.toxiproxy.server import VERSION, ProxyServer, ToxiproxyServer
 from chaos.errors import MeshError
-from chaos.host.ports import free_ports
-from chaos.model.links import AddToxic, LinkState, RemoveToxic, Stream, latency
-from chaos.toxiproxy import server
-from chaos.toxiproxy.api import Api
-from chaos.toxiproxy.messages import ProxySpec
-from chaos.toxiproxy.server import VERSION, ProxyServer, ToxiproxyServer
+from chaos.faults.links import AddToxic, LinkState, RemoveToxic, Stream, latency
 from dynamo.core.ids import Address
 from tests.chaos.conftest import NOWHERE
 from tests.cluster.harness import eventually, is_alive
@@ -40,7 +40,7 @@ async def test_it_breaks_connections_as_the_experiments_rely_on(proxy_api: Api) 
 
 async def test_a_fault_that_does_nothing_is_not_taken_for_one_that_works(proxy_api: Api) -> None:
     ports = free_ports(2)
-    async with Scratch.made(proxy_api, (ports[0], ports[1])) as scratch:
+    async with EchoServer.made(proxy_api, (ports[0], ports[1])) as scratch:
         seen = await observe(scratch, LinkState())
     assert not any(primitive.fits(seen) for primitive in PRIMITIVES)
 
@@ -242,7 +242,7 @@ async def test_one_that_was_killed_is_ended_without_a_word(proxy_server: ProxySe
 STARTS_ONE = """
 import asyncio, sys
 from pathlib import Path
-from chaos.toxiproxy.server import ToxiproxyServer
+from chaos.clusters.proxies.toxiproxy.server import ToxiproxyServer
 async def main():
     async with ToxiproxyServer(Path(sys.argv[1]), Path(sys.argv[2])) as server:
         print(server.pid, flush=True)

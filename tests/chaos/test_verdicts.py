@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.checkers import (
+from chaos.checkers.rules import (
     copies,
     datatypes,
     expiry,
@@ -23,7 +23,7 @@ from chaos.checkers import (
     redis_clients,
     sessions,
 )
-from chaos.experiments import tombstones
+from chaos.experiments.measurements import tombstones
 
 ROOT = Path(__file__).parents[2]
 

@@ -8,13 +8,13 @@ from random import Random
 
 import pytest
 
-from chaos.access.clients import History, LabClient
-from chaos.access.observer import Observer
-from chaos.model.modes import BUCKET_TYPES, Conflicts, Mode
-from chaos.model.recording import Operation, Outcome
-from chaos.trial.load import Load, Stream
+from chaos.checkers.recordings.modes import BUCKET_TYPES, Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Operation, Outcome
+from chaos.clusters.observer import Observer
+from chaos.experiments.trial.load import Load, Stream
 from chaos.workloads.blind import Blind
 from chaos.workloads.cart import Cart
+from chaos.workloads.clients.lab_client import History, LabClient
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.elements import cart_outcome, set_outcome
 from chaos.workloads.registers import Registers
@@ -27,8 +27,8 @@ from tests.cluster.harness import free_base_port
 
 pytestmark = pytest.mark.cluster
 
-MODE = Mode(r=2, w=2, sloppy=False)
-LWW = Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
+MODE = ConsistencyMode(r=2, w=2, sloppy=False)
+LWW = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
 LOAD_S = 2.0
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import dynamo, free_base_port

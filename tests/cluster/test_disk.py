@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError, NoRoom, StartupError
 from dynamo.local.cluster import LocalCluster

@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 from chaos.demo.server import running_demo
-from chaos.model.verbs import FaultSpec
+from chaos.faults.fault import FaultSpec
 from tests.cluster.harness import free_base_port
 from tests.console.browser import chromium
 from tests.console.demo_tab import FULL_HD, SMALL, DemoTab

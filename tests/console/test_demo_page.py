@@ -11,14 +11,14 @@ import pytest_asyncio
 from axe_playwright_python.async_playwright import Axe
 from playwright.async_api import expect
 
+from chaos.checkers.predictions.availability import READ, Asked, all_but, predicted_percent
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Placement
+from chaos.clusters.host.waiting import until
 from chaos.demo.page import load
 from chaos.demo.page.clients import BUCKET, keys_of
 from chaos.demo.server import running_demo
-from chaos.host.waiting import until
-from chaos.model.modes import Mode
-from chaos.model.recording import Placement
-from chaos.model.verbs import FaultSpec
-from chaos.predictions.availability import READ, Asked, all_but, predicted_percent
+from chaos.faults.fault import FaultSpec
 from tests.cluster.harness import free_base_port
 from tests.console.demo_tab import FULL_HD, SMALL, DemoTab
 from tests.console.test_accessibility import CHECK, WCAG
@@ -126,7 +126,7 @@ async def test_strict_clients_are_refused_as_predicted_and_sloppy_ones_never(
             Placement(bucket="", key=str(partition), primaries=tuple(nodes[:3]), stand_ins=())
             for partition, nodes in enumerate((await client.placement())["replicas"])
         ]
-    mode, reaches = Mode(r=2, w=2, sloppy=False), all_but(demo.cluster.show().cuts)
+    mode, reaches = ConsistencyMode(r=2, w=2, sloppy=False), all_but(demo.cluster.show().cuts)
     for index, side in enumerate(SIDES):
         asked = {Asked(("", one.key), node): 1 for one in placements for node in side}
         predicted = 100 - predicted_percent(asked, placements, mode, READ, reaches)

@@ -2,6 +2,6 @@
 
 import pytest
 
-from chaos.breakable.proxy_server import CHOICES
+from chaos.clusters.proxies.choice import CHOICES
 
 with_each_proxy = pytest.mark.parametrize("proxy", CHOICES, indirect=True)

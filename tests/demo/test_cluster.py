@@ -11,8 +11,8 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from chaos.breakable.cluster import BreakableCluster
 from chaos.errors import SettingError
+from chaos.testing.breakable import BreakableCluster
 from dynamo import DynamoError
 from tests.demo.processes import processes_of
 from tests.demo.proxies import with_each_proxy

@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from chaos.host.ports import HOST, free_ports
+from chaos.clusters.host.ports import HOST, free_ports
 from tests.cluster.harness import dynamo, free_base_port
 from tests.demo.processes import processes_of, until_none_is_left
 from tests.demo.proxies import with_each_proxy

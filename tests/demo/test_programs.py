@@ -9,9 +9,9 @@ import sys
 
 import pytest
 
-from chaos.breakable.execution import turns
-from chaos.host.packages import MODULES
-from chaos.model.verbs import VERBS
+from chaos.clusters.host.packages import MODULES
+from chaos.faults.fault import VERBS
+from chaos.testing.exec_command import turns
 from tests.cluster.harness import START_S_MAX, dynamo, eventually
 from tests.demo.processes import processes_of, until_none_is_left
 
@@ -55,7 +55,7 @@ def test_a_seed_decides_the_faults_and_draws_every_verb():
 
 def test_neither_the_class_nor_exec_and_new_need_the_extra():
     without = f"import sys; sys.modules.update(dict.fromkeys({list(MODULES.values())}))"
-    use = "import chaos.fixtures.cluster, chaos.__main__ as m; m.chaos(['exec', '--help'])"
+    use = "import chaos.testing.fixtures.cluster, chaos.__main__ as m; m.chaos(['exec', '--help'])"
     assert b"DYNAMO_NODES" in subprocess.check_output([sys.executable, "-c", f"{without}; {use}"])
 
 

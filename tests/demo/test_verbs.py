@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from chaos.demo.server import running_demo
-from chaos.model.verbs import FaultSpec
+from chaos.faults.fault import FaultSpec
 from dynamo import TEXT, DynamoError, QuorumError
 from tests.demo.proxies import with_each_proxy
 from tests.search import sized

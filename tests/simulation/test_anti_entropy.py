@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.simulation.links import Cut, Weather
+from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, World, until
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
@@ -592,5 +592,5 @@ def test_divergence_does_not_take_writes_under_way_for_differences() -> None:
         reported.set()
         await writing
 
-    slow = replace(THREE, weather=Weather(base_s=(0.05, 0.2)), commit_s=(0.01, 0.05))
+    slow = replace(THREE, weather=LatencyProfile(base_s=(0.05, 0.2)), commit_s=(0.01, 0.05))
     in_world(1, slow, scenario)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.links import Cut, Weather
+from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import Options, World, until
 from dynamo.core.cluster.facts import encode_fact
@@ -24,7 +24,7 @@ NAME = b"carts"
 TYPE = Bucket(NAME, b"")
 FOUR = Options(nodes=4)
 SLOW_DISKS = Options(nodes=4, commit_s=(0.002, 0.2))
-SLOW_LINKS = Options(nodes=5, seeds=3, weather=Weather(base_s=(0.005, 0.02)))
+SLOW_LINKS = Options(nodes=5, seeds=3, weather=LatencyProfile(base_s=(0.005, 0.02)))
 
 LOOK_S = 0.0005
 

@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 from msgspec.structs import replace as replace_fields
 
-from chaos.simulation.links import Weather
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.chunks.heads import roots_of
@@ -35,7 +35,7 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 THREE = Options(
     partitions=8,
-    weather=Weather(spike_share=0),
+    weather=LatencyProfile(spike_share=0),
     cluster=ClusterConfig(stragglers_s_max=1.0),
     settings=replace(Options().settings, heartbeat_interval_s=1.0, gossip_interval_s=2.0),
 )

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from chaos.simulation.world import Options, until
 from dynamo.core import codec
 from dynamo.core.buckets.properties import RequestOptions

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.links import Cut, Weather
+from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, World, unhurried, until
 from dynamo.config import ClusterConfig
 from dynamo.core.ids import Key, NodeId
@@ -300,11 +300,11 @@ def test_a_frozen_coordinator_with_a_write_in_hand_brings_nothing_back(seed: int
     in_world(seed, FIVE, scenario)
 
 
-SLOW = Weather(spike_share=0.1, spike_s=1.5)
+SLOW = LatencyProfile(spike_share=0.1, spike_s=1.5)
 """So slow that replicas are replaced, and what they were sent arrives late."""
 
 
-def change_weather(world: World, weather: Weather) -> None:
+def change_weather(world: World, weather: LatencyProfile) -> None:
     for one, other in itertools.permutations(world.names, 2):
         world.network.link(one, other)._weather = weather
 
@@ -327,7 +327,7 @@ def test_nothing_that_was_deleted_on_a_slow_network_comes_back(seed: int) -> Non
 
         change_weather(world, SLOW)
         await asyncio.gather(*(live_and_die(key_of(f"k{number}")) for number in range(200)))
-        change_weather(world, Weather())
+        change_weather(world, LatencyProfile())
         await world.calm()
         assert len(deleted) > 50
         await until(

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.links import Weather
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.config import ClusterConfig
@@ -20,7 +20,7 @@ from tests.simulation.support.sockets import RedisSocket
 pytestmark = pytest.mark.simulation
 
 KEY = key_of("k")
-CALM = Weather(base_s=(0.001, 0.004), spike_share=0)
+CALM = LatencyProfile(base_s=(0.001, 0.004), spike_share=0)
 FOUR = Options(nodes=4, partitions=8, weather=CALM, cluster=ClusterConfig(stragglers_s_max=2.0))
 
 

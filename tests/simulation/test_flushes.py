@@ -6,8 +6,8 @@ from itertools import combinations
 
 import pytest
 
-from chaos.model.values import incompressible
-from chaos.simulation.links import Cut, Weather
+from chaos.checkers.recordings.values import incompressible
+from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
@@ -403,7 +403,7 @@ def test_dbsize_may_outlast_the_timeout_in_one_partition(monkeypatch, deleted, p
 
     monkeypatch.setattr(scans, "PAGE_KEYS", page_keys)
     settings = replace(THREE.settings, anti_entropy=False, hinted_handoff=False)
-    steady = Weather(spike_share=0)  # a spike would outlast the timeout of a single page
+    steady = LatencyProfile(spike_share=0)  # a spike would outlast the timeout of a single page
     run(scenario, replace(THREE, partitions=2, settings=settings, weather=steady))
 
 

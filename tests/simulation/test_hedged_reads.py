@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.links import Weather
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.ids import encode_key
@@ -26,7 +26,7 @@ R2 = ReadQuorum(n=3, r=2)
 def four_nodes(**settings):
     return Options(
         nodes=4,
-        weather=Weather(base_s=(0.001, 0.001), spike_share=0),
+        weather=LatencyProfile(base_s=(0.001, 0.001), spike_share=0),
         settings=replace(Options().settings, anti_entropy=False, **settings),
     )
 

@@ -17,9 +17,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from chaos.simulation.io_guard import RealIoError
 from chaos.simulation.loop import SimulationStuck, VirtualLoop, simulate
 from chaos.simulation.process import Process, ProcessDied
-from chaos.simulation.seal import Escaped
 from tests.simulation.applications.signatures import assert_takes_the_same
 
 
@@ -260,7 +260,7 @@ def test_the_real_world_is_out_of_reach(what: str) -> None:
         REAL_WORLD[what]()
 
     name = "random.SystemRandom|os.urandom" if what == "secrets" else what
-    with pytest.raises(Escaped, match=rf"({name}) was called .* by .*test_loop\.py:\d+, in "):
+    with pytest.raises(RealIoError, match=rf"({name}) was called .* by .*test_loop\.py:\d+, in "):
         simulate(main)
     REAL_WORLD[what]()  # and back in reach afterwards
 
@@ -281,7 +281,7 @@ def test_the_loop_itself_leads_nowhere_outside(name: str) -> None:
     async def main(loop: VirtualLoop) -> None:
         await LOOP_CALLS[name](loop)
 
-    with pytest.raises(Escaped, match=rf"loop\.{name} was called"):
+    with pytest.raises(RealIoError, match=rf"loop\.{name} was called"):
         simulate(main)
 
 
@@ -290,7 +290,7 @@ def test_an_escape_that_is_swallowed_is_found_all_the_same() -> None:
         with contextlib.suppress(Exception):
             time.monotonic()
 
-    with pytest.raises(Escaped, match=r"time\.monotonic"):
+    with pytest.raises(RealIoError, match=r"time\.monotonic"):
         simulate(main)
 
 
@@ -303,7 +303,7 @@ def test_other_threads_may_use_the_real_world_but_not_the_loop() -> None:
         seen.append(time.monotonic())
         try:
             loops[0].call_soon_threadsafe(print)
-        except Escaped as escape:
+        except RealIoError as escape:
             seen.append(escape)
 
     thread = threading.Thread(target=outside)
@@ -315,7 +315,7 @@ def test_other_threads_may_use_the_real_world_but_not_the_loop() -> None:
         begin.set()
         thread.join()
 
-    with pytest.raises(Escaped, match="from another thread"):
+    with pytest.raises(RealIoError, match="from another thread"):
         simulate(main)
     assert isinstance(seen[0], float)
     assert len(seen) == 2

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from chaos.simulation.connection import DEFAULT_HIGH_BYTES, KERNEL_BYTES_MAX
-from chaos.simulation.links import Bottleneck, Cut, Weather
+from chaos.simulation.links import Bottleneck, Cut, LatencyProfile
 from chaos.simulation.loop import VirtualLoop, simulate
 from chaos.simulation.network import DIAL_S_MAX, Network
 from chaos.simulation.process import Process
@@ -55,7 +55,7 @@ class Recorder(asyncio.Protocol):
 class Pair:
     """Hosts a and b, and what they said to each other."""
 
-    def __init__(self, loop: VirtualLoop, weather: Weather) -> None:
+    def __init__(self, loop: VirtualLoop, weather: LatencyProfile) -> None:
         self.trace = Trace(loop.time)
         self.network = Network(loop, random.Random(1), weather, self.trace)
         self.a = Process(loop, "a")
@@ -79,10 +79,12 @@ class Pair:
 
 
 def with_pair(
-    scenario: Callable[[Pair], Awaitable[Any]], weather: Weather | None = None, limit_s: float = 600
+    scenario: Callable[[Pair], Awaitable[Any]],
+    weather: LatencyProfile | None = None,
+    limit_s: float = 600,
 ) -> Any:
     async def main(loop: VirtualLoop) -> Any:
-        pair = Pair(loop, weather or Weather())
+        pair = Pair(loop, weather or LatencyProfile())
         await pair.listen()
         return await scenario(pair)
 
@@ -103,7 +105,7 @@ def test_bytes_arrive_in_order_in_other_pieces() -> None:
         assert pair.served[0].data == client.data == sent
         assert 1 < pair.served[0].pieces != 200
 
-    with_pair(scenario, Weather(split_share=0.5))
+    with_pair(scenario, LatencyProfile(split_share=0.5))
 
 
 def test_a_split_piece_arrives_in_two() -> None:
@@ -114,8 +116,8 @@ def test_a_split_piece_arrives_in_two() -> None:
         assert pair.served[0].data == b"0123456789"
         return pair.served[0].pieces
 
-    assert with_pair(scenario, Weather(split_share=1.0)) > 1
-    assert with_pair(scenario, Weather(split_share=0.0)) == 1
+    assert with_pair(scenario, LatencyProfile(split_share=1.0)) > 1
+    assert with_pair(scenario, LatencyProfile(split_share=0.0)) == 1
 
 
 def test_each_direction_takes_its_latency() -> None:
@@ -128,7 +130,7 @@ def test_each_direction_takes_its_latency() -> None:
         await client.answered.wait()
         return dialled_s - begun_s, loop.time() - dialled_s
 
-    weather = Weather(base_s=(0.5, 0.5), jitter_s=0.0, spike_share=0.0)
+    weather = LatencyProfile(base_s=(0.5, 0.5), jitter_s=0.0, spike_share=0.0)
     dial_s, echo_s = with_pair(scenario, weather)
     assert dial_s == pytest.approx(1.0)
     assert echo_s == pytest.approx(1.0)
@@ -146,7 +148,7 @@ def test_connections_take_turns_on_a_thin_line() -> None:
         await asyncio.sleep(1 + SETTLE_S)
         assert pair.served[0].data == sent
 
-    with_pair(scenario, Weather(spike_share=0.0))
+    with_pair(scenario, LatencyProfile(spike_share=0.0))
 
 
 def test_the_same_seed_gives_the_same_bytes_at_the_same_times() -> None:
@@ -160,7 +162,7 @@ def test_the_same_seed_gives_the_same_bytes_at_the_same_times() -> None:
 
     digest = with_pair(scenario)
     assert with_pair(scenario) == digest
-    assert with_pair(scenario, Weather(jitter_s=0.0006)) != digest
+    assert with_pair(scenario, LatencyProfile(jitter_s=0.0006)) != digest
 
 
 def test_closing_delivers_first_and_ends_both_sides() -> None:
@@ -273,7 +275,7 @@ def test_a_writer_is_paused_when_nobody_reads_and_resumed_when_somebody_does() -
         assert client.told[-1] == "lost"
         assert len(server.data) == KERNEL_BYTES_MAX + DEFAULT_HIGH_BYTES + 1
 
-    with_pair(scenario, Weather(split_share=0.0))
+    with_pair(scenario, LatencyProfile(split_share=0.0))
 
 
 def test_a_paused_writer_is_resumed() -> None:

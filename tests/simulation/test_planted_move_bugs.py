@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.links import Cut, Weather
+from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.core.cluster.placement import first_placement
 from dynamo.core.moves import transitions
@@ -33,7 +33,9 @@ pytestmark = pytest.mark.simulation
 OLD, NEW, SLEEPER = ("n1", "n2", "n3"), ("n4", "n5", "n6"), "n7"
 KEY = key_of("k")
 NO_REPAIR = replace(Options().settings, anti_entropy=False, hinted_handoff=False, read_repair=False)
-EIGHT = Options(nodes=8, seeds=8, partitions=2, settings=NO_REPAIR, weather=Weather(spike_share=0))
+EIGHT = Options(
+    nodes=8, seeds=8, partitions=2, settings=NO_REPAIR, weather=LatencyProfile(spike_share=0)
+)
 
 
 async def nothing(*arguments, **keywords):

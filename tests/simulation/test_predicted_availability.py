@@ -6,9 +6,9 @@ from itertools import permutations
 
 import pytest
 
-from chaos.model.modes import Mode
-from chaos.model.recording import Placement
-from chaos.predictions.availability import READ, WRITE, all_but, is_answered
+from chaos.checkers.predictions.availability import READ, WRITE, all_but, is_answered
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Placement
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World
 from dynamo.core.ids import Key, encode_key
@@ -20,8 +20,8 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 NOTICED_S = 5.0
-MODES = [Mode(r=q, w=q, sloppy=sloppy) for q in (1, 2, 3) for sloppy in (False, True)]
-MODES += [Mode(r=2, w=2, sloppy=True, pr=q, pw=q) for q in (1, 2)]
+MODES = [ConsistencyMode(r=q, w=q, sloppy=sloppy) for q in (1, 2, 3) for sloppy in (False, True)]
+MODES += [ConsistencyMode(r=2, w=2, sloppy=True, pr=q, pw=q) for q in (1, 2)]
 
 
 def _placement(world: World, key: Key) -> Placement:
@@ -31,7 +31,7 @@ def _placement(world: World, key: Key) -> Placement:
     )
 
 
-async def _answers(world: World, at: str, key: Key, mode: Mode, action: str) -> bool:
+async def _answers(world: World, at: str, key: Key, mode: ConsistencyMode, action: str) -> bool:
     try:
         if action == READ:
             await get(

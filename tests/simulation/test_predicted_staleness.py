@@ -8,8 +8,8 @@ from itertools import combinations
 import numpy as np
 import pytest
 
-from chaos.predictions.staleness import NO_TIME, Reading, Writing, visibility
-from chaos.simulation.links import Weather
+from chaos.checkers.predictions.staleness import NO_TIME, Reading, Writing, visibility
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from tests.simulation.support.asking import get, key_of, put
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.simulation
 OPTIONS = Options(
     nodes=5,
     commit_s=(0.0, 0.0),
-    weather=Weather(split_share=0),
+    weather=LatencyProfile(split_share=0),
     settings=replace(Options().settings, read_repair=False, anti_entropy=False),
 )
 

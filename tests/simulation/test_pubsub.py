@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.links import Cut, Weather
+from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.core.metrics import values_by_name
 from dynamo.errors import DeadlineExceeded
@@ -16,7 +16,7 @@ from tests.simulation import swarm
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 
-CALM = Options(partitions=8, weather=Weather(spike_share=0))
+CALM = Options(partitions=8, weather=LatencyProfile(spike_share=0))
 
 
 def in_cluster(story):

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.links import Weather
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.simulation
 
 KEY = key_of("k")
 R1, R3, W3 = ReadQuorum(n=3, r=1), ReadQuorum(n=3, r=3), WriteQuorum(n=3, w=3)
-CALM = Options(weather=Weather(spike_share=0))
+CALM = Options(weather=LatencyProfile(spike_share=0))
 
 
 def advance(node):

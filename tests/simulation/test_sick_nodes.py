@@ -6,7 +6,7 @@ from functools import cache
 
 import pytest
 
-from chaos.simulation.links import Weather
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.dumps.contents import PageGiven
@@ -21,7 +21,7 @@ from tests.simulation.test_costs import HttpSocket
 
 pytestmark = [pytest.mark.simulation]
 
-OPTIONS = Options(partitions=8, weather=Weather(spike_share=0))
+OPTIONS = Options(partitions=8, weather=LatencyProfile(spike_share=0))
 
 
 def hung_disk(world, name, delay_s=3000.0):

@@ -6,8 +6,8 @@ from itertools import product
 
 import pytest
 
-from chaos.model.values import incompressible
-from chaos.simulation.links import Cut, Weather
+from chaos.checkers.recordings.values import incompressible
+from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
@@ -36,7 +36,7 @@ TYPES = {
 }
 THREE = Options(
     partitions=8,
-    weather=Weather(spike_share=0),
+    weather=LatencyProfile(spike_share=0),
     cluster=ClusterConfig(stragglers_s_max=1.0, bucket_types=TYPES),
     settings=replace(Options().settings, replica_timeout_s=1.0),
 )

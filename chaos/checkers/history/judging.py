@@ -8,16 +8,16 @@ import enum
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.history.inventions import inventions
+from chaos.checkers.findings import RuleOutcome, Verdict, overall
 from chaos.checkers.history.orders import Orders, search
-from chaos.checkers.history.pasts import Pasts
+from chaos.checkers.history.phantom_values import inventions
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.reads import SETTLED_S, Reads
-from chaos.checkers.missed import is_read
-from chaos.checkers.sessions import Guarantee
+from chaos.checkers.history.session_guarantees import Pasts
+from chaos.checkers.recordings.recording import Trial, TrialHead
+from chaos.checkers.rules.sessions import Guarantee
 from chaos.checkers.support.messages import Breach, counted, ruled
-from chaos.model.findings import RuleOutcome, Verdict, overall
-from chaos.model.recording import Trial, TrialHead
+from chaos.checkers.support.missed_writes import is_read
 
 
 class Rule(enum.StrEnum):

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from chaos.checkers.history.reading import History
-from chaos.checkers.missed import by_object, is_read
-from chaos.model.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.support.missed_writes import by_object, is_read
 
 
 class Key(NamedTuple):

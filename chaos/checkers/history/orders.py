@@ -10,10 +10,10 @@ from typing import Final
 
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.wording import quoted
-from chaos.checkers.linearizability import NotLinearizable, Result, Unknown, check
-from chaos.checkers.missed import by_object
+from chaos.checkers.linearizability.history_check import NotLinearizable, Result, Unknown, check
+from chaos.checkers.recordings.recording import Action, Operation
 from chaos.checkers.support.messages import Breach
-from chaos.model.recording import Action, Operation
+from chaos.checkers.support.missed_writes import by_object
 
 GIVEN_UP_MAX: Final = 10
 """After so many searches that found nothing in their time, 3 s each, no more are begun."""

@@ -16,16 +16,16 @@ import msgspec
 
 from chaos.checkers.history.entries import Entry, entries
 from chaos.checkers.history.instants import Clock, instant
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.errors import RecordingError
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Action, Operation, Outcome
 
 OPERATIONS_MAX: Final = 200_000
 
 OF_A_KEY_MAX: Final = 10_000
 """Each read is compared with the writes to its key, so the work grows with the square of this."""
 
-ONE_VALUE: Final = Mode(r=1, w=1, n=1, sloppy=False, conflicts=Conflicts.LWW)
+ONE_VALUE: Final = ConsistencyMode(r=1, w=1, n=1, sloppy=False, conflicts=Conflicts.LWW)
 """Stands for any store that has one value for a key; checkers look only at `conflicts`."""
 
 _ACTIONS: Final = {"read": Action.GET, "write": Action.PUT, "delete": Action.DELETE}
@@ -56,7 +56,7 @@ class History:
     keeps_siblings: bool = False
 
     @property
-    def modes(self) -> tuple[Mode, ...]:
+    def modes(self) -> tuple[ConsistencyMode, ...]:
         """The modes to give the checkers; without one, they assume siblings."""
         return () if self.keeps_siblings else (ONE_VALUE,)
 

@@ -5,9 +5,9 @@ from typing import Final
 from chaos.checkers.history.keys import Key, keys
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.wording import quoted, shown_in, written_in
-from chaos.checkers.missed import acknowledged
-from chaos.checkers.staleness import ReadCheck, read_checks
+from chaos.checkers.rules.staleness import ReadCheck, read_checks
 from chaos.checkers.support.messages import Breach
+from chaos.checkers.support.missed_writes import acknowledged
 
 SETTLED_S: Final = 1.0
 """So long after the last write to a key, what a read misses is taken for lost."""

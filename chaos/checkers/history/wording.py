@@ -3,7 +3,7 @@
 from typing import Final
 
 from chaos.checkers.history.reading import History
-from chaos.model.recording import Action
+from chaos.checkers.recordings.recording import Action
 
 _LETTERS_MAX: Final = 24
 

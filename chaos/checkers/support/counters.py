@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from chaos.checkers.recordings.recording import Sample, Trial
 from chaos.checkers.support.processes import Life, lives
-from chaos.model.recording import Sample, Trial
 
 MENDED: Final = ("exchange_keys_pulled_total", "exchange_keys_pushed_total")
 """Keys that anti-entropy copied between nodes."""

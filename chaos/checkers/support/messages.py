@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Final
 
-from chaos.model.findings import Breach, RuleOutcome, Verdict
-from chaos.model.recording import Action, Operation, Trial
+from chaos.checkers.findings import Breach, RuleOutcome, Verdict
+from chaos.checkers.recordings.recording import Action, Operation, Trial
 
 __all__ = ["Breach", "at", "counted", "listed", "ruled", "stated", "told"]
 

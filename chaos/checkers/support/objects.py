@@ -6,12 +6,8 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from chaos.checkers.causality import Causality
-from chaos.checkers.support.memo import kept
-from chaos.checkers.support.messages import at
-from chaos.errors import RecordingError
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import (
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import (
     Action,
     HeldValue,
     Operation,
@@ -20,6 +16,10 @@ from chaos.model.recording import (
     ReplicaState,
     Trial,
 )
+from chaos.checkers.support.causality import Causality
+from chaos.checkers.support.memo import kept
+from chaos.checkers.support.messages import at
+from chaos.errors import RecordingError
 
 Place = tuple[str, str]
 """Bucket and key."""
@@ -192,7 +192,7 @@ def ending(
     )
 
 
-def _mode(modes: Mapping[str, Mode], operation: Operation) -> Mode:
+def _mode(modes: Mapping[str, ConsistencyMode], operation: Operation) -> ConsistencyMode:
     if operation.mode not in modes:
         raise RecordingError(
             f"operation {operation.index} was asked in a mode that its trial does not have:"

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from chaos.model.recording import Sample
+from chaos.checkers.recordings.recording import Sample
 
 
 @dataclass(slots=True, kw_only=True)

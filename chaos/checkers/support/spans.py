@@ -3,18 +3,18 @@
 from collections.abc import Iterable
 from typing import TypeVar
 
-from chaos.model.recording import Fault, KeyList, Operation, Trial
-from chaos.model.windows import Window
+from chaos.checkers.recordings.recording import KeyList, Operation, RecordedFault, Trial
+from chaos.checkers.recordings.windows import Window
 
 _Request = TypeVar("_Request", Operation, KeyList)
 
 
-def extent(fault: Fault, end_s: float = float("inf")) -> Window:
+def extent(fault: RecordedFault, end_s: float = float("inf")) -> Window:
     """While it may have been in force: from before it began until it was over, or `end_s`."""
     return Window(fault.began.from_s, end_s if fault.ended is None else fault.ended.until_s)
 
 
-def core(fault: Fault, end_s: float = float("inf")) -> Window:
+def core(fault: RecordedFault, end_s: float = float("inf")) -> Window:
     """While it was certainly in force."""
     return Window(fault.began.until_s, end_s if fault.ended is None else fault.ended.from_s)
 

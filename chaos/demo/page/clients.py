@@ -10,10 +10,10 @@ from typing import Final
 
 import msgspec
 
-from chaos.breakable.observations import LOAD_BUCKET
+from chaos.checkers.predictions.availability import READ, WRITE
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.clusters.real.observations import LOAD_BUCKET
 from chaos.demo.page.score import Writes
-from chaos.model.modes import Mode
-from chaos.predictions.availability import READ, WRITE
 from dynamo.client.buckets import BucketClient
 from dynamo.client.values import Found
 from dynamo.core.cluster.ring import Ring
@@ -62,7 +62,7 @@ class Clients:
         key, action = next(self._turns[side])
         return key, READ if (side, key) in self._must_read else action
 
-    async def read(self, bucket: BucketClient, mode: Mode, side: int, key: str) -> bool:
+    async def read(self, bucket: BucketClient, mode: ConsistencyMode, side: int, key: str) -> bool:
         """Read a key, and return whether the result was stale. Raises the client's errors."""
         writes = self._writes[key]
         expected = writes.acknowledged()
@@ -70,7 +70,7 @@ class Clients:
         self._must_read.discard((side, key))
         return writes.is_stale(expected, _listed(found))
 
-    async def write(self, bucket: BucketClient, mode: Mode, side: int, key: str) -> None:
+    async def write(self, bucket: BucketClient, mode: ConsistencyMode, side: int, key: str) -> None:
         """Write a key. Raises the client's errors."""
         writes, number = self._writes[key], next(self._numbers)
         shown = self._shown.get((side, key), Found(siblings=(), context=None))

@@ -13,14 +13,14 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from chaos.breakable.control import ClusterControl
+from chaos.checkers.predictions.availability import READ, is_answered
+from chaos.checkers.recordings.modes import ConsistencyMode, N
+from chaos.checkers.recordings.recording import Placement
+from chaos.clusters.control import ClusterControl
 from chaos.demo.page.clients import BUCKET, Clients, keys_of
 from chaos.demo.page.score import Result, Score
 from chaos.demo.page.watch import Watch
 from chaos.errors import SettingError
-from chaos.model.modes import Mode, N
-from chaos.model.recording import Placement
-from chaos.predictions.availability import READ, is_answered
 from dynamo.client.reports import parse_report
 from dynamo.core.reports.members import Place
 from dynamo.errors import DynamoError
@@ -156,7 +156,7 @@ class Load:
         side_turn, side = divmod(turn, len(sides))
         node = sides[side][side_turn % len(sides[side])]
         bucket = (await self._watch.client(node)).bucket(BUCKET)
-        mode = Mode(n=self._n, r=self._r, w=self._w, sloppy=kind == "sloppy")
+        mode = ConsistencyMode(n=self._n, r=self._r, w=self._w, sloppy=kind == "sloppy")
         key, action = clients.next_request(side)
         predicted = not is_answered(self._placements[key], mode, action, node, situation.reaches)
         refused = stale = False

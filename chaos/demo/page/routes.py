@@ -14,7 +14,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 from msgspec.structs import replace
 
-from chaos.breakable.control import ClusterControl
+from chaos.clusters.control import ClusterControl
 from chaos.demo.page.key import Answer, KeyName, KeyRequest, send
 from chaos.demo.page.load import Load, LoadChange
 from chaos.demo.page.watch import Watch

@@ -11,7 +11,7 @@ WRITES_KEPT: Final = 32
 class Writes:
     """The latest writes of one key, by their sequence numbers, for detecting stale reads.
 
-    As in `chaos/checkers/staleness.py`, a read is stale if it shows neither a write that was
+    As in `chaos/checkers/rules/staleness.py`, a read is stale if it shows neither a write that was
     acknowledged before it was sent, nor a value that replaced this write. Each stored value lists
     the numbers of its own write and of the writes that it replaces, so no full history is needed. A
     read that misses only writes older than the last `WRITES_KEPT` is not counted.

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from chaos.breakable.control import ClusterControl
+from chaos.clusters.control import ClusterControl
 from chaos.demo.page.key import SHOWN_SIBLINGS_MAX, KeyName, text_of
 from chaos.errors import SettingError
 from dynamo.client.client import Client

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
-from chaos.model.findings import Availability, Table
+from chaos.checkers.findings import Availability, Table
 from chaos.report.style import (
     ANSWERED,
     FAIL,

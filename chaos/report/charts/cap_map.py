@@ -10,9 +10,9 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
-from chaos.checkers.uncertainty import CONFIDENCE_PERCENT
-from chaos.model.findings import CapDot, Table
-from chaos.model.modes import LINEARIZABLE_NAME
+from chaos.checkers.findings import CapDot, Table
+from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
+from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
 from chaos.report.cap_table import (
     COLUMNS,
     LWW,

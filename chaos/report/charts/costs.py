@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from matplotlib.figure import Figure
 
-from chaos.model.findings import Cost, JobCounts, Table
+from chaos.checkers.findings import Cost, JobCounts, Table
 from chaos.report.style import FAIL, MUTED, OK, WIDTH_IN, Chart, bare, panel, sheet, write
 
 _ROW_IN: Final = 0.27

@@ -11,9 +11,9 @@ from itertools import accumulate, pairwise
 import numpy as np
 from matplotlib.axes import Axes
 
-from chaos.model.findings import Lanes
-from chaos.model.recording import Action, Operation, Outcome, Trial
-from chaos.model.values import named
+from chaos.checkers.findings import Lanes
+from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.values import named
 from chaos.report.style import (
     INK,
     LINE,

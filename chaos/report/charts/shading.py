@@ -4,9 +4,9 @@ from typing import Final
 
 from matplotlib.axes import Axes
 
+from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial
 from chaos.checkers.support.messages import counted
 from chaos.checkers.support.spans import extent
-from chaos.model.recording import Edge, Fault, Trial
 from chaos.report.style import EDGE, FAULT_COLOURS, INK, MUTED, SHADE, Row, Tips, write
 from chaos.report.times import fault_spans, until_s
 from chaos.report.words import clean, number, short
@@ -63,16 +63,18 @@ def lanes_row(trial: Trial, tips: Tips) -> Row | None:
     return Row("", _LANE_IN * len(lanes) + 0.04, draw)
 
 
-def _lanes(faults: tuple[Fault, ...]) -> dict[str, list[Fault]]:
-    by_words: dict[str, list[Fault]] = {}
-    by_kind: dict[str, list[Fault]] = {}
+def _lanes(faults: tuple[RecordedFault, ...]) -> dict[str, list[RecordedFault]]:
+    by_words: dict[str, list[RecordedFault]] = {}
+    by_kind: dict[str, list[RecordedFault]] = {}
     for fault in faults:
         by_words.setdefault(f"{fault.kind} {fault.said}", []).append(fault)
         by_kind.setdefault(fault.kind, []).append(fault)
     return by_words if len(by_words) <= _LANES_MAX else by_kind
 
 
-def _draw_lane(axes: Axes, faults: list[Fault], lane: int, end_s: float, tips: Tips) -> None:
+def _draw_lane(
+    axes: Axes, faults: list[RecordedFault], lane: int, end_s: float, tips: Tips
+) -> None:
     colour = FAULT_COLOURS.get(faults[0].kind, MUTED)
     for fault in faults:
         span = extent(fault, end_s)
@@ -83,7 +85,7 @@ def _draw_lane(axes: Axes, faults: list[Fault], lane: int, end_s: float, tips: T
     _name_lane(axes, faults, lane, end_s)
 
 
-def _name_lane(axes: Axes, faults: list[Fault], lane: int, end_s: float) -> None:
+def _name_lane(axes: Axes, faults: list[RecordedFault], lane: int, end_s: float) -> None:
     said = {fault.said for fault in faults}
     text = f"{faults[0].kind}: {faults[0].said}" if len(said) == 1 else faults[0].kind
     if len(faults) > 1:
@@ -95,14 +97,14 @@ def _name_lane(axes: Axes, faults: list[Fault], lane: int, end_s: float) -> None
     write(axes, short(clean(text), _LETTERS_MAX), at, (right_pt, 0), ha=ha, va="center", size=8)
 
 
-def _lasting(fault: Fault) -> str:
+def _lasting(fault: RecordedFault) -> str:
     began = f"from {_instant(fault.began)}"
     if fault.ended is None:
         return f"{began} to the end"
     return f"{began} to {_instant(fault.ended)}"
 
 
-def _instant(span: Edge) -> str:
+def _instant(span: TimeBounds) -> str:
     width_ms = 1000 * (span.until_s - span.from_s)
     return f"{span.until_s:.2f} s (the lab took {number(width_ms, 'ms')} for that step)"
 

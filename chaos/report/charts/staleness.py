@@ -6,7 +6,7 @@ from itertools import cycle
 from matplotlib.axes import Axes
 from matplotlib.ticker import FuncFormatter, NullLocator
 
-from chaos.model.findings import StalenessCurve, StalenessPoint, Table
+from chaos.checkers.findings import StalenessCurve, StalenessPoint, Table
 from chaos.report.style import (
     FAIL,
     INFO,

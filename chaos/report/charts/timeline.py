@@ -9,8 +9,8 @@ from matplotlib.axes import Axes
 from matplotlib.colors import to_hex
 from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
+from chaos.checkers.recordings.recording import Operation, Outcome, Sample, Trial
 from chaos.checkers.support.counters import hints_held
-from chaos.model.recording import Operation, Outcome, Sample, Trial
 from chaos.report.charts.shading import lanes_row, shade
 from chaos.report.notes import Notes
 from chaos.report.style import (

@@ -16,14 +16,14 @@ import pytest
 import redis.asyncio as redis
 from aiohttp import test_utils, web
 
-from chaos.model import links
-from chaos.model.faults import ClockOff, Cut, Disturbed, Killed, Paused
-from chaos.model.links import CutKind, Link, Stream
+from chaos.faults import links
+from chaos.faults.links import CutKind, Link, Stream
+from chaos.faults.plans import ClockOff, Cut, Disturbed, Killed, Paused
 from chaos.simulation.application import CLIENT, application
 from chaos.simulation.faults import FaultApplier
 from chaos.simulation.front_ends import redis_url, serve_clients, url
+from chaos.simulation.io_guard import RealIoError
 from chaos.simulation.loop import simulate
-from chaos.simulation.seal import Escaped
 from chaos.simulation.world import EPOCH_MS, Options, World
 from dynamo import Client
 from tests.simulation.applications.signatures import assert_takes_the_same
@@ -129,7 +129,7 @@ def test_an_option_that_is_not_simulated_is_refused_by_name(option):
             await world.loop.create_server(asyncio.Protocol, port=8080, reuse_port=True)
         await asyncio.open_connection("localhost", 8080, local_addr=("localhost", 8081))
 
-    with pytest.raises(Escaped, match=option):
+    with pytest.raises(RealIoError, match=option):
         in_application(program)
 
 
@@ -188,7 +188,7 @@ def test_threads_and_other_sockets_are_refused(escape):
     async def program(world, app):
         await escape()
 
-    with pytest.raises(Escaped):
+    with pytest.raises(RealIoError):
         in_application(program)
 
 

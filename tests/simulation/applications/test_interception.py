@@ -14,8 +14,8 @@ import pytest
 
 from chaos.errors import SettingError
 from chaos.simulation.application import Application, application
+from chaos.simulation.io_guard import GUARDED_SITES, RealIoError
 from chaos.simulation.loop import simulate
-from chaos.simulation.seal import GUARDED_SITES, Escaped
 from chaos.simulation.world import Options, World
 
 
@@ -82,7 +82,7 @@ def test_a_patch_that_is_undone_after_the_simulation_leaves_the_real_world(sites
     thread = threading.Thread()
     thread.start()
     thread.join()
-    with pytest.raises(Escaped):
+    with pytest.raises(RealIoError):
         in_seal(lambda: time.sleep(0))
 
 
@@ -109,7 +109,7 @@ def test_a_patch_of_one_run_does_not_reach_the_next(sites):
 def test_a_kept_function_follows_the_simulation_that_runs():
     sleep, urandom = in_seal(lambda: (time.sleep, os.urandom))
     sleep(0)
-    with pytest.raises(Escaped, match=r"time\.sleep"):
+    with pytest.raises(RealIoError, match=r"time\.sleep"):
         in_seal(lambda: sleep(0))
     first, again, other = (in_application(lambda: urandom(8), seed) for seed in (1, 1, 2))
     assert first == again != other

@@ -154,7 +154,7 @@ def test_it_can_be_loaded_by_name(run_pytest, conftest, options, variables):
 
 def test_pytest_starts_in_a_program_that_has_imported_the_packages(run_pytest):
     files = {"test_plain.py": PLAIN_TEST, "early/sitecustomize.py": "import chaos, dynamo"}
-    path = os.pathsep.join(["early", str(ROOT), str(ROOT / "chaos" / "plugin")])
+    path = os.pathsep.join(["early", str(ROOT), str(ROOT / "chaos/testing/plugin")])
     assert "1 passed" in run_pytest(files, "-Werror", PYTHONPATH=path)
 
 

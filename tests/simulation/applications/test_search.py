@@ -9,11 +9,11 @@ import pytest
 import redis.asyncio as redis
 
 from chaos.errors import SettingError
-from chaos.search.cases import parse_replay
-from chaos.search.control import SimulatedFaultControl
-from chaos.search.report import WHY_RUNS_DIFFER, failure_report
-from chaos.search.running import Hang, run_once
-from chaos.search.search import Search, SearchSettings
+from chaos.testing.search.cases import parse_replay
+from chaos.testing.search.control import SimulatedFaultControl
+from chaos.testing.search.report import WHY_RUNS_DIFFER, failure_report
+from chaos.testing.search.running import Hang, run_once
+from chaos.testing.search.search import Search, SearchSettings
 from dynamo import TEXT, DynamoError, QuorumError, SyncClient
 
 pytestmark = pytest.mark.slow

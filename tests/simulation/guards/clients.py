@@ -12,7 +12,7 @@ import json
 from collections import Counter, defaultdict
 from itertools import count
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from dynamo.core.ids import Key, encode_key
 from tests.simulation.guards.ports import ask_http, ask_redis
 from tests.simulation.support.checks import Violation

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients
-from chaos.simulation.links import Weather
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.config import ClusterConfig
@@ -25,7 +25,7 @@ QUEUED_BYTES_MAX = 2**18
 
 OPTIONS = Options(
     partitions=16,
-    weather=Weather(spike_share=0),
+    weather=LatencyProfile(spike_share=0),
     cluster=ClusterConfig(bucket_types=TYPES),
     settings=replace(
         Options().settings,

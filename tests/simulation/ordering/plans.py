@@ -4,7 +4,7 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from chaos.simulation.links import Weather
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
 from dynamo.config import ClusterConfig
 from tests.simulation.ordering.keys import LINEARIZABLE_READS, MIXES, PLAIN_READS
@@ -62,7 +62,7 @@ class OrderingPlan:
             seeds=self.nodes,
             partitions=8,
             clocks_ms=self.clocks_ms,
-            weather=Weather(spike_share=0, split_share=0),
+            weather=LatencyProfile(spike_share=0, split_share=0),
             cluster=ClusterConfig(stragglers_s_max=1.0),
             settings=replace(
                 Options().settings,

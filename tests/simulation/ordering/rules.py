@@ -23,7 +23,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from chaos.checkers.order_search import OrderSearch
+from chaos.checkers.linearizability.order_search import OrderSearch
 from tests.simulation.support.checks import Outcome
 
 STEPS_MAX = 200_000

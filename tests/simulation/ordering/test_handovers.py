@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.links import Weather
+from chaos.simulation.links import LatencyProfile
 from dynamo.api.databases import DATABASES
 from dynamo.core.moves.changes import Changes
 from tests.simulation.ordering.pasts import LOOSE
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 # With slow links, few commands keep one under way at each instant.
 OPTIONS = replace(
-    OrderingPlan(nodes=4).options, weather=Weather(base_s=(0.005, 0.02), spike_share=0)
+    OrderingPlan(nodes=4).options, weather=LatencyProfile(base_s=(0.005, 0.02), spike_share=0)
 )
 KEYS = range(6)
 

@@ -10,7 +10,7 @@ uncovered   a read never shows an older value than the last that was acknowledge
 
 import asyncio
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from tests.simulation.outages.application import Application
 from tests.simulation.outages.history import ERROR_S
 

@@ -10,7 +10,7 @@ import asyncio
 from contextlib import suppress
 from itertools import permutations
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from chaos.simulation.process import ProcessDied
 from dynamo.errors import DynamoError
 from tests.simulation.outages.application import Application

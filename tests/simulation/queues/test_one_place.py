@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from chaos.simulation.links import Weather
+from chaos.simulation.links import LatencyProfile
 from dynamo.api.renames import Rename
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
@@ -22,7 +22,7 @@ JOBS = [f"job{number}" for number in range(200)]
 
 
 def apart(one_way_s):
-    return replace(THREE, weather=Weather(base_s=(one_way_s, one_way_s), spike_share=0))
+    return replace(THREE, weather=LatencyProfile(base_s=(one_way_s, one_way_s), spike_share=0))
 
 
 @asynccontextmanager

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import permutations, product
 
-from chaos.simulation.links import Bottleneck, Cut, Weather
+from chaos.simulation.links import Bottleneck, Cut, LatencyProfile
 from chaos.simulation.world import Options, World, until
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
@@ -31,7 +31,7 @@ def options_of(stragglers_s_max=1.0, *, nodes=3, weather=None, **settings):
         nodes=nodes,
         prefix="eu",
         partitions=8,
-        weather=weather or Weather(spike_share=0),
+        weather=weather or LatencyProfile(spike_share=0),
         cluster=ClusterConfig(bucket_types=TYPES, stragglers_s_max=stragglers_s_max),
     )
     settings = {"heartbeat_interval_s": 1.0, "gossip_interval_s": 2.0, **settings}

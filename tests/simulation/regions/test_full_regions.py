@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from chaos.simulation.world import until
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Remove, SetText, Touch

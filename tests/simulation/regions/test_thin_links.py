@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
 from dynamo.core.ids import encode_key

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Generic, NamedTuple, TypeVar
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World
 from dynamo.api.objects import DeleteResult, ObjectDelete, ObjectPut, PutResult

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from chaos.simulation.links import Weather
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.buckets.properties import RequestOptions
@@ -354,7 +354,7 @@ def _options(
         partitions=rng.choice([16, 16, 32]),
         commit_s=(0.0002, rng.choice([0.002, 0.02, 0.2])),
         clocks_ms=rng.choice([CLOCKS_MS, CLOCKS_MS, CLOCKS_MS, CLOCKS_FAR_MS]),
-        weather=Weather(
+        weather=LatencyProfile(
             base_s=(0.0001, slow_s),
             jitter_s=slow_s / 2,
             spike_share=rng.choice([0.0, 0.002, 0.02]),

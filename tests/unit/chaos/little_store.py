@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from chaos.model.recording import HeldValue, ReplicaState
-from chaos.model.values import text_of
+from chaos.checkers.recordings.recording import HeldValue, ReplicaState
+from chaos.checkers.recordings.values import text_of
 
 Answer = Callable[[web.Request], Awaitable[web.StreamResponse | None]]
 

@@ -14,21 +14,21 @@ from pathlib import Path
 from random import Random
 from typing import cast
 
-from chaos.access.clients import History, LabClient
-from chaos.access.observer import Place
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Placement, ReplicaState, TimeBounds
+from chaos.clusters.observer import ObjectKey
 from chaos.errors import MeshError
-from chaos.model.links import CutKind, Effect, Link, Way
-from chaos.model.modes import Mode
-from chaos.model.recording import Edge, Placement, ReplicaState
-from chaos.trial.cluster import Lab
-from chaos.trial.plan import ClientPlan, TrialPlan
-from chaos.trial.sampling import Sampler
-from chaos.trial.stage import Stage
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.deployments.startup import Lab
+from chaos.experiments.trial.plan import ClientPlan, TrialPlan
+from chaos.experiments.trial.sampling import Sampler
+from chaos.faults.links import CutKind, Direction, Link, LinkEffect
+from chaos.workloads.clients.lab_client import History, LabClient
 from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.errors import Overloaded, StartupError
 
-MODE = Mode(r=2, w=2, sloppy=True)
+MODE = ConsistencyMode(r=2, w=2, sloppy=True)
 NAMES = ("n1", "n2", "n3")
 
 FIGURES = {
@@ -128,26 +128,26 @@ class MeshStandIn:
     def url(self, client: str, node: str) -> str:
         return self.urls[Link(client, node)]
 
-    async def cut(self, name: str, ways: Iterable[Way], kind: CutKind) -> Edge:
+    async def cut(self, name: str, ways: Iterable[Direction], kind: CutKind) -> TimeBounds:
         return await self._begin(name, f"{kind} {' '.join(map(str, sorted(ways)))}")
 
-    async def apply(self, name: str, effect: Effect) -> Edge:
+    async def apply(self, name: str, effect: LinkEffect) -> TimeBounds:
         return await self._begin(name, " ".join(map(str, sorted(effect.links))))
 
-    async def _begin(self, name: str, said: str) -> Edge:
+    async def _begin(self, name: str, said: str) -> TimeBounds:
         from_s = self.clock_s()
         await asyncio.sleep(0)  # as the real one, it does not come about at once
         if name in self.lasting:
             raise MeshError(f"there is a fault {name} already")
         self.lasting.add(name)
         self.done.append(f"{name}: {said}")
-        return Edge(from_s=from_s, until_s=self.clock_s())
+        return TimeBounds(from_s=from_s, until_s=self.clock_s())
 
-    async def heal(self, name: str) -> Edge:
+    async def heal(self, name: str) -> TimeBounds:
         from_s = self.clock_s()
         self.lasting.remove(name)
         self.done.append(f"{name} healed")
-        return Edge(from_s=from_s, until_s=self.clock_s())
+        return TimeBounds(from_s=from_s, until_s=self.clock_s())
 
     async def link_bytes(self) -> Mapping[str, int]:
         if self.carried is None:
@@ -185,14 +185,14 @@ class Eyes:
             raise Overloaded(f"{node} does not answer")
         return frozenset(self.opinions[node])
 
-    async def locate(self, places: Iterable[Place], *nodes: str) -> tuple[Placement, ...]:
+    async def locate(self, places: Iterable[ObjectKey], *nodes: str) -> tuple[Placement, ...]:
         return tuple(
             Placement(bucket=bucket, key=key, primaries=NAMES, stand_ins=())
             for _, bucket, key in places
         )
 
     async def divergent(
-        self, places: Iterable[Place], primaries: Mapping[Place, Sequence[str]]
+        self, places: Iterable[ObjectKey], primaries: Mapping[ObjectKey, Sequence[str]]
     ) -> int | None:
         return self.unlike
 
@@ -203,8 +203,8 @@ class Eyes:
     async def dump(
         self,
         nodes: Sequence[str],
-        places: Sequence[Place],
-        primaries: Mapping[Place, Sequence[str]],
+        places: Sequence[ObjectKey],
+        primaries: Mapping[ObjectKey, Sequence[str]],
     ) -> tuple[ReplicaState, ...]:
         return tuple(
             ReplicaState(
@@ -252,7 +252,7 @@ class Cluster:
         for side in map(str.split, sides):
             self.observer.opinions.update({node: set(side) for node in side})
 
-    def stage(self, *, convergence_s_max: float = 30.0) -> Stage:
+    def stage(self, *, convergence_s_max: float = 30.0) -> TrialContext:
         plan = TrialPlan(
             name="trial",
             title="made up",
@@ -263,7 +263,7 @@ class Cluster:
             convergence_s_max=convergence_s_max,
         )
         history = History(asyncio.get_running_loop().time)
-        return Stage(
+        return TrialContext(
             plan,
             self.lab,
             sampler=self.sampler,

@@ -1,8 +1,8 @@
 """Faults add up, and each ends by itself."""
 
-from chaos.breakable.active_faults import CUTS, ActiveFaults
-from chaos.model import links
-from chaos.model.verbs import FaultSpec
+from chaos.faults import links
+from chaos.faults.active import CUTS, ActiveFaults
+from chaos.faults.fault import FaultSpec
 
 NODES = ("n1", "n2", "n3")
 

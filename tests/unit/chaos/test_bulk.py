@@ -2,7 +2,7 @@
 
 import asyncio
 
-from chaos.access.bulk import BulkBucket
+from chaos.workloads.clients.bulk import BulkBucket
 from dynamo.errors import DeadlineExceeded
 
 

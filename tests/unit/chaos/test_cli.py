@@ -14,15 +14,15 @@ import pytest
 from click.testing import CliRunner, Result
 from rich.console import Console
 
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.recording import Run, save_run, save_trial
 from chaos.cli import main
 from chaos.errors import ServerMissing
-from chaos.experiments.catalogue import ALL_CUTS, EXPERIMENTS
-from chaos.model.findings import Verdict
-from chaos.model.links import Link
-from chaos.model.recording import Run, save_run, save_trial
-from chaos.run import batch
-from chaos.run.batch import Batch
-from chaos.run.runner import Order
+from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS
+from chaos.experiments.runner import batch
+from chaos.experiments.runner.batch import Batch
+from chaos.experiments.runner.real_run import RunRequest
+from chaos.faults.links import Link
 from tests.unit.chaos.checkers.histories import Told
 from tests.unit.chaos.experiments.recordings import named
 
@@ -71,7 +71,7 @@ def refused(*arguments: str) -> str:
     return last.removeprefix("Error: ")
 
 
-def orders(batches: list[Batch]) -> list[Order]:
+def orders(batches: list[Batch]) -> list[RunRequest]:
     return [order for wanted in batches for order in wanted.orders()]
 
 
@@ -217,7 +217,7 @@ def test_a_set_gets_its_overview_again_if_it_is_complete(asked):
     assert (asked[0].directory / "index.html").exists()
 
 
-def repeated(order: Order) -> tuple[object, ...]:
+def repeated(order: RunRequest) -> tuple[object, ...]:
     """All of an order that a second run must have in common with the first."""
     plans = order.experiment.trials(order.cuts, order.seed)
     return order.experiment.name, order.seed, plans, order.wiring, order.command

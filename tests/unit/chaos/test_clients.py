@@ -9,15 +9,15 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import unused_port
 
-from chaos.access.clients import NEVER_RETURNED, History, LabClient, Reply
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Action, Operation, Outcome
-from chaos.model.values import named
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.values import named
+from chaos.workloads.clients.lab_client import NEVER_RETURNED, History, LabClient, Reply
 from dynamo.errors import BadRequest
 from tests.unit.chaos.little_store import Answer, LittleStore, little_store
 
-STRICT = Mode(r=2, w=1, sloppy=False)
-LWW = Mode(r=1, w=1, sloppy=True, conflicts=Conflicts.LWW)
+STRICT = ConsistencyMode(r=2, w=1, sloppy=False)
+LWW = ConsistencyMode(r=1, w=1, sloppy=True, conflicts=Conflicts.LWW)
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ async def client(store: LittleStore) -> AsyncIterator[LabClient]:
         yield made
 
 
-async def get(client: LabClient, key: str = "k", mode: Mode = STRICT) -> Reply:
+async def get(client: LabClient, key: str = "k", mode: ConsistencyMode = STRICT) -> Reply:
     return await client.get(mode, "work", "b", key, "n1")
 
 
@@ -48,7 +48,7 @@ async def put(
     based_on: Reply | None = None,
     *,
     key: str = "k",
-    mode: Mode = STRICT,
+    mode: ConsistencyMode = STRICT,
     returning: bool = False,
 ) -> Reply:
     return await client.put(

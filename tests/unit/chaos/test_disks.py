@@ -8,9 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from chaos.model.faults import Idle, Killed, Moment, OldDisk
-from chaos.model.recording import Action, Outcome
-from chaos.trial import breaking, disks
+from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.clusters.real import disks
+from chaos.experiments.trial import nemesis
+from chaos.faults.plans import Idle, Killed, Moment, OldDisk
 from tests.unit.chaos.stand_ins import MODE, Cluster
 
 WRITES = """
@@ -95,7 +96,7 @@ async def test_a_kill_pauses_the_load_and_waits_until_the_store_is_written(clust
 async def test_a_kill_whose_moment_does_not_come_happens_and_does_not_claim_it(
     cluster, monkeypatch
 ):
-    monkeypatch.setattr(breaking, "_MOMENT_S_MAX", 0.0)
+    monkeypatch.setattr(nemesis, "_MOMENT_S_MAX", 0.0)
     stage = cluster.stage()
     await broken_once(stage, Killed(nodes=("n1",), moment=Moment.CHECKPOINT))
     assert stage.faults[0].said == "n1 killed"
@@ -110,7 +111,7 @@ async def test_a_pause_of_the_load_is_no_fault(cluster):
 
 @pytest.mark.parametrize(("pid", "refused"), [(None, 1), (7, 0)])
 async def test_a_node_is_started_on_its_old_disk_and_then_empty(cluster, monkeypatch, pid, refused):
-    monkeypatch.setattr(breaking, "_REFUSAL_S_MAX", 0.0)
+    monkeypatch.setattr(nemesis, "_REFUSAL_S_MAX", 0.0)
     stage, node, found = cluster.stage(), cluster.nodes["n1"], []
     start = node.start
     node.pid, node.wipe = pid, lambda: disks.shutil.rmtree(disks.data_dir(node))
@@ -120,7 +121,7 @@ async def test_a_node_is_started_on_its_old_disk_and_then_empty(cluster, monkeyp
     async with stage.broken(OldDisk(node="n1")):
         cluster.store.write_text("new")
     assert found == ["old", False]
-    assert stage.figures[breaking.OLD_DISKS_REFUSED] == refused
+    assert stage.figures[nemesis.OLD_DISKS_REFUSED] == refused
 
 
 async def test_a_count_finds_a_hint_that_is_delivered_between_two_answers(cluster):

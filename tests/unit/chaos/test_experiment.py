@@ -1,6 +1,6 @@
 """Clients for the sides of a cut."""
 
-from chaos.trial.plan import ClientPlan, crew
+from chaos.experiments.trial.plan import ClientPlan, crew
 
 SIDES = {"A": ("n1", "n2"), "B": ("n3", "n4", "n5")}
 

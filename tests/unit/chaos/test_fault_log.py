@@ -1,11 +1,11 @@
 """The log of faults: what lasts, from when to when the cluster was broken, who reaches whom."""
 
-from chaos.model.recording import Edge, Mark
-from chaos.trial.fault_log import FaultLog
+from chaos.checkers.recordings.recording import TimeBounds, TrialEvent
+from chaos.experiments.trial.fault_log import FaultLog
 
 
-def edge(at_s: float) -> Edge:
-    return Edge(from_s=at_s, until_s=at_s + 0.1)
+def edge(at_s: float) -> TimeBounds:
+    return TimeBounds(from_s=at_s, until_s=at_s + 0.1)
 
 
 def told(log: FaultLog) -> list[tuple[str, float]]:
@@ -70,8 +70,8 @@ def test_other_moments_stand_among_its_own() -> None:
     log.end(log.begin("wipe", "", ["n1"], edge(1)), edge(1))
     log.mark("quiet", 2)
     assert log.marks == [
-        Mark(name="warm", at_s=0.5),
-        Mark(name="broken", at_s=1.1),
-        Mark(name="healed", at_s=1.1),
-        Mark(name="quiet", at_s=2),
+        TrialEvent(name="warm", at_s=0.5),
+        TrialEvent(name="broken", at_s=1.1),
+        TrialEvent(name="healed", at_s=1.1),
+        TrialEvent(name="quiet", at_s=2),
     ]

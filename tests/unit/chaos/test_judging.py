@@ -5,22 +5,31 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
-from chaos.checkers import health
-from chaos.experiments.experiment import Experiment
-from chaos.model.arrivals import LATE_S_MAX, OVERFULL
-from chaos.model.findings import (
+from chaos.checkers.findings import (
     Availability,
-    Figure,
     Findings,
     Judgement,
+    Measurement,
     RuleOutcome,
     Verdict,
     verdict_on,
 )
-from chaos.model.recording import LATE, Outcome, Recording, Trial
-from chaos.run.judging import AS_PREDICTED, SENT, TO_THE_END, TRIED, all_sent, judge, notes, spoiled
-from chaos.trial.plan import TrialPlan
-from chaos.trial.stage import Stage
+from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
+from chaos.checkers.rules import health
+from chaos.checkers.support.arrivals import LATE_S_MAX, OVERFULL
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.runner.judging import (
+    AS_PREDICTED,
+    SENT,
+    TO_THE_END,
+    TRIED,
+    all_sent,
+    judge,
+    notes,
+    spoiled,
+)
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.plan import TrialPlan
 from tests.unit.chaos.checkers.histories import LWW, Told, probe, sample
 from tests.unit.chaos.experiments.recordings import named, recording
 
@@ -45,7 +54,7 @@ class Concluding(Experiment):
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return ()
 
-    async def perform(self, stage: Stage) -> None:
+    async def perform(self, stage: TrialContext) -> None:
         raise NotImplementedError
 
     def conclude(self, recording: Recording) -> Findings:
@@ -70,7 +79,7 @@ def losing(**head: object) -> Trial:
 def judged(
     trial: Trial,
     *,
-    figures: Sequence[Figure] = (),
+    figures: Sequence[Measurement] = (),
     rows: Sequence[Availability] = (),
     rules: Sequence[RuleOutcome] = (),
 ) -> Judgement:
@@ -178,8 +187,8 @@ def test_an_experiment_concludes_nothing_where_nothing_was_broken() -> None:
 
 def figure(
     measured: float | None, predicted: float | None = 100.0, within: float | None = 3.0
-) -> Figure:
-    return Figure(
+) -> Measurement:
+    return Measurement(
         label="answered",
         unit="%",
         measured=measured,
@@ -228,7 +237,7 @@ def test_predictions_that_came_true_are_counted() -> None:
     ],
 )
 def test_a_prediction_that_did_not_come_true_fails_the_run(
-    figures: list[Figure], rows: list[Availability], said: str
+    figures: list[Measurement], rows: list[Availability], said: str
 ) -> None:
     judgement = judged(healthy(), figures=figures, rows=rows)
     assert of_rule(judgement, AS_PREDICTED).said == said

@@ -5,14 +5,14 @@ import itertools
 import pytest
 from aiohttp import web
 
-from chaos.access.clients import History
-from chaos.model.modes import Mode
-from chaos.model.recording import Outcome
-from chaos.trial import last_reads
-from chaos.trial.last_reads import read_all
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Outcome
+from chaos.experiments.trial import last_reads
+from chaos.experiments.trial.last_reads import read_all
+from chaos.workloads.clients.lab_client import History
 from tests.unit.chaos.little_store import little_store
 
-MODE = Mode(r=2, w=2, sloppy=False)
+MODE = ConsistencyMode(r=2, w=2, sloppy=False)
 PLACES = {("siblings", "b", key): MODE for key in ("k1", "k2", "k3")}
 
 

@@ -8,19 +8,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.errors import SettingError
-from chaos.model.links import (
+from chaos.faults.links import (
     AddToxic,
     ChangeToxic,
     CutKind,
-    Effect,
+    Direction,
     Enable,
     Link,
+    LinkEffect,
     LinkState,
     RemoveToxic,
     Step,
     Stream,
     Toxic,
-    Way,
     after,
     bandwidth,
     between,
@@ -52,18 +52,18 @@ LINKS = frozenset(Link(a, b) for a in NODES for b in NODES if a != b)
 CLIENT_LINKS = LINKS | {Link("c1", node) for node in NODES}
 
 
-def pairs(ways: frozenset[Way]) -> set[tuple[str, str]]:
+def pairs(ways: frozenset[Direction]) -> set[tuple[str, str]]:
     return {(way.source, way.target) for way in ways}
 
 
 def test_a_link_prints_who_dials_whom() -> None:
     assert str(Link("n1", "n2")) == "n1>n2"
-    assert str(Way("n1", "n2")) == "n1->n2"
-    assert str(next(iter(replies_only([Way("n1", "n2")])))) == "n1->n2 (replies)"
+    assert str(Direction("n1", "n2")) == "n1->n2"
+    assert str(next(iter(replies_only([Direction("n1", "n2")])))) == "n1->n2 (replies)"
 
 
 def test_the_bytes_of_a_way_are_requests_of_one_link_and_replies_of_the_other() -> None:
-    assert Way("n1", "n2").streams == ((Link("n1", "n2"), UP), (Link("n2", "n1"), DOWN))
+    assert Direction("n1", "n2").streams == ((Link("n1", "n2"), UP), (Link("n2", "n1"), DOWN))
 
 
 def test_a_split_cuts_every_way_between_its_sides_and_none_within() -> None:
@@ -109,7 +109,7 @@ def test_one_way_leaves_the_way_back() -> None:
 
 
 def test_dropping_a_way_touches_both_links_in_one_direction_each() -> None:
-    effect = cut([Way("n1", "n2")], CutKind.DROP, LINKS)
+    effect = cut([Direction("n1", "n2")], CutKind.DROP, LINKS)
     assert effect.toxics == {
         Link("n1", "n2"): {"drop_upstream": timeout(UP, 0)},
         Link("n2", "n1"): {"drop_downstream": timeout(DOWN, 0)},
@@ -132,7 +132,7 @@ def test_a_full_cut_touches_both_streams_of_both_links() -> None:
 
 
 def test_refusing_closes_the_links_that_the_sources_dial() -> None:
-    assert cut(between("n1", "n2"), CutKind.REFUSE, LINKS) == Effect(
+    assert cut(between("n1", "n2"), CutKind.REFUSE, LINKS) == LinkEffect(
         refused=frozenset({Link("n1", "n2"), Link("n2", "n1")})
     )
     assert cut(one_way(["n1"], ["n2"]), CutKind.REFUSE, LINKS).refused == {Link("n1", "n2")}
@@ -163,14 +163,14 @@ def test_a_client_is_cut_off_by_its_one_link(kind: CutKind) -> None:
 
 
 def test_a_way_to_a_client_is_the_replies_of_its_link() -> None:
-    effect = cut([Way("n2", "c1")], CutKind.DROP, CLIENT_LINKS)
+    effect = cut([Direction("n2", "c1")], CutKind.DROP, CLIENT_LINKS)
     assert effect.toxics == {Link("c1", "n2"): {"drop_downstream": timeout(DOWN, 0)}}
 
 
 @pytest.mark.parametrize("kind", CutKind)
 def test_a_way_without_a_link_cannot_be_cut(kind: CutKind) -> None:
     with pytest.raises(SettingError, match="no link"):
-        cut([Way("c1", "c2")], kind, CLIENT_LINKS)
+        cut([Direction("c1", "c2")], kind, CLIENT_LINKS)
 
 
 def test_toxics_have_all_their_attributes_as_the_server_names_them() -> None:
@@ -218,9 +218,9 @@ def test_a_latency_stands_beside_a_cut() -> None:
 
 # Steps
 
-STALL = next(iter(cut(requests_only([Way("n1", "n2")]), CutKind.STALL, LINKS).toxics.values()))[
-    "stall_upstream"
-]
+STALL = next(
+    iter(cut(requests_only([Direction("n1", "n2")]), CutKind.STALL, LINKS).toxics.values())
+)["stall_upstream"]
 DROP = timeout(UP, 0)
 SLOW = latency(UP, 5)
 
@@ -295,7 +295,7 @@ EFFECTS = st.lists(
         st.builds(
             lambda kind, ways: cut(ways, kind, LINKS),
             st.sampled_from(CutKind),
-            st.sampled_from([between("n1", "n2"), requests_only([Way("n1", "n2")]), ALL]),
+            st.sampled_from([between("n1", "n2"), requests_only([Direction("n1", "n2")]), ALL]),
         ),
         st.builds(
             lambda name, ms, stream: disturb(name, LINKS, [latency(stream, ms)]),
@@ -327,7 +327,7 @@ def chain_after(chain: list[str], step: Step, actual: LinkState) -> list[str]:
 
 @given(st.lists(EFFECTS, min_size=1, max_size=6))
 def test_every_change_gets_there_and_asks_nothing_that_the_server_cannot_take(
-    history: list[list[Effect]],
+    history: list[list[LinkEffect]],
 ) -> None:
     link, actual = Link("n1", "n2"), LinkState()
     chain: list[str] = []

@@ -9,15 +9,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.access.clients import History, LabClient
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.checkers.support.arrivals import OVERFULL, evenly, poisson
 from chaos.errors import LabError, SettingError
-from chaos.model.arrivals import OVERFULL, evenly, poisson
-from chaos.model.modes import Mode
-from chaos.model.recording import Action, Outcome
-from chaos.trial.load import Load, Stream
+from chaos.experiments.trial.load import Load, Stream
+from chaos.workloads.clients.lab_client import History, LabClient
 from chaos.workloads.workload import Workload
 
-MODE = Mode(r=2, w=2, sloppy=True)
+MODE = ConsistencyMode(r=2, w=2, sloppy=True)
 WITHIN_S = 10.0
 
 Do = Callable[[LabClient], Awaitable[None]]

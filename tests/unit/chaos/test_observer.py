@@ -9,13 +9,13 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from chaos.access.observer import Observer, Place
+from chaos.checkers.recordings.recording import HeldValue, Placement, ReplicaState
+from chaos.checkers.recordings.values import TaggedValue, named
+from chaos.clusters.observer import ObjectKey, Observer
 from chaos.errors import ClusterError
-from chaos.model.recording import HeldValue, Placement, ReplicaState
-from chaos.model.values import Named, named
 from dynamo.errors import DynamoError
 
-PLACE: Place = ("siblings", "b", "k")
+PLACE: ObjectKey = ("siblings", "b", "k")
 LOCATE = "/admin/locate/types/siblings/buckets/b/keys/k"
 LOCAL = "/admin/local/types/siblings/buckets/b/keys/k"
 PRIMARIES = {PLACE: ("n1", "n2")}
@@ -161,7 +161,7 @@ async def test_a_dump_is_what_each_node_holds(nodes: Nodes, observer: Observer) 
 async def test_a_dump_has_the_names_of_long_values_and_what_is_wrong_with_others(
     nodes: Nodes, observer: Observer
 ) -> None:
-    value = Named(key="k", client="c1", number=1, filler_bytes=100_000)
+    value = TaggedValue(key="k", client="c1", number=1, filler_bytes=100_000)
     nodes.n1.holds(value.body, value.body[:16_384], b"\xff\xfe")
     [state] = await observer.dump(["n1"], [PLACE], PRIMARIES)
     whole, cut, unknown = (held.text for held in state.values)

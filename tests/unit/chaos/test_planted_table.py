@@ -1,8 +1,8 @@
 """The table of which experiment finds which planted bug names only what exists."""
 
-from chaos.experiments.catalogue import named
-from chaos.experiments.soak import Soak
-from chaos.experiments.swarm import FEATURES
+from chaos.experiments.catalogue.index import named
+from chaos.experiments.catalogue.soak import Soak
+from chaos.experiments.catalogue.soak_plan import FEATURES
 from tests.chaos.test_verdicts import FOUND_BY, FOUND_BY_SOAK, SOAK_S, SOAK_SEED
 from tests.planted.bugs import BUGS
 

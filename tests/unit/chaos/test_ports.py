@@ -7,9 +7,9 @@ from itertools import pairwise
 
 import pytest
 
+from chaos.clusters.host import ports
+from chaos.clusters.host.ports import free_base_port, free_ports, is_free
 from chaos.errors import MeshError
-from chaos.host import ports
-from chaos.host.ports import free_base_port, free_ports, is_free
 
 
 def test_free_ports_are_as_many_as_asked_for_and_none_is_to_be_avoided() -> None:
@@ -50,7 +50,7 @@ def test_another_process_is_given_other_ports_though_nobody_listens_on_ours():
     base_port = free_base_port(3)
     ours = {*free_ports(100), base_port, base_port + 1000}
     program = (
-        "from chaos.host.ports import *\n"
+        "from chaos.clusters.host.ports import *\n"
         "for _ in range(400): print(*free_ports(100), base := free_base_port(3), base + 1000)"
     )
     said = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)

@@ -7,23 +7,23 @@ from typing import Any, cast
 
 import pytest
 
-from chaos.access import probes
-from chaos.access.probes import (
+from chaos.checkers.recordings.recording import Probe
+from chaos.clusters.proxies import probes
+from chaos.clusters.proxies.probes import (
     ANSWER_S_MAX,
     FRAME,
     PATIENT_S,
     PRIMITIVES,
     Answer,
     Connection,
+    EchoServer,
     Primitive,
-    Scratch,
-    Seen,
+    ProbeResult,
     prove,
 )
+from chaos.clusters.proxies.toxiproxy.api import Api
 from chaos.errors import MeshError
-from chaos.model.links import LinkState
-from chaos.model.recording import Probe
-from chaos.toxiproxy.api import Api
+from chaos.faults.links import LinkState
 from dynamo.core.ids import Address
 
 PRIMITIVE = {primitive.name: primitive for primitive in PRIMITIVES}
@@ -83,7 +83,7 @@ async def test_a_connection_closed_before_its_bytes_were_read_is_reset(
 
 
 async def tried(
-    monkeypatch: pytest.MonkeyPatch, primitive: Primitive, *found: Seen
+    monkeypatch: pytest.MonkeyPatch, primitive: Primitive, *found: ProbeResult
 ) -> tuple[Probe, list[float]]:
     """What is said of a primitive that looks so in one try after the other, and how long each was
     waited for.
@@ -91,13 +91,13 @@ async def tried(
     left, waited_s = list(found), []
 
     async def observe(
-        scratch: Scratch, broken: LinkState, patience_s: float = ANSWER_S_MAX
-    ) -> Seen:
+        scratch: EchoServer, broken: LinkState, patience_s: float = ANSWER_S_MAX
+    ) -> ProbeResult:
         waited_s.append(patience_s)
         return left.pop(0)
 
     monkeypatch.setattr(probes, "observe", observe)
-    scratch = Scratch.made(cast("Api", None), (1, 2))
+    scratch = EchoServer.made(cast("Api", None), (1, 2))
     return await probes._see(primitive, scratch), waited_s
 
 

@@ -3,28 +3,28 @@ from pathlib import Path
 
 import pytest
 
-from chaos.errors import RecordingError
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import (
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import (
     Action,
-    Edge,
-    Fault,
     HeldValue,
-    Mark,
     Operation,
     Outcome,
     Placement,
     Probe,
+    RecordedFault,
     ReplicaState,
     Run,
     Sample,
+    TimeBounds,
     Trial,
+    TrialEvent,
     TrialHead,
     load,
     read_run,
     save_run,
     save_trial,
 )
+from chaos.errors import RecordingError
 
 RUN = Run(
     experiment="half-split",
@@ -63,13 +63,19 @@ TRIAL = Trial(
         title="links refused",
         duration_s=12.5,
         nodes=("n1", "n2"),
-        modes=(Mode(r=2, w=2, sloppy=False), Mode(r=1, w=1, sloppy=True, conflicts=Conflicts.LWW)),
+        modes=(
+            ConsistencyMode(r=2, w=2, sloppy=False),
+            ConsistencyMode(r=1, w=1, sloppy=True, conflicts=Conflicts.LWW),
+        ),
         cut="refuse",
         sides={"A": ("n1",), "B": ("n2",)},
-        marks=(Mark(name="broken", at_s=1.0), Mark(name="broken", at_s=3.0)),
+        marks=(TrialEvent(name="broken", at_s=1.0), TrialEvent(name="broken", at_s=3.0)),
         faults=(
-            Fault(
-                kind="cut", said="n1 | n2", targets=("n1->n2",), began=Edge(from_s=1.0, until_s=1.5)
+            RecordedFault(
+                kind="cut",
+                said="n1 | n2",
+                targets=("n1->n2",),
+                began=TimeBounds(from_s=1.0, until_s=1.5),
             ),
         ),
         placements=(Placement(bucket="b", key="k1", primaries=("n1",), stand_ins=("n2",)),),

@@ -9,15 +9,22 @@ from typing import cast
 
 import pytest
 
+from chaos.checkers.recordings.recording import Placement, Probe, Trial, load, read_run
+from chaos.clusters.host import waiting
+from chaos.clusters.proxies.toxiproxy.api import Api
 from chaos.errors import ClusterError, RecordingError
-from chaos.experiments.baseline import Baseline
-from chaos.host import waiting
-from chaos.model.recording import Placement, Probe, Trial, load, read_run
-from chaos.run import runner
-from chaos.run.runner import Order, _beside, _died, _last_look, _performed, _problems
-from chaos.toxiproxy.api import Api
-from chaos.trial.cluster import Wiring
-from chaos.trial.stage import Stage
+from chaos.experiments.catalogue.baseline import Baseline
+from chaos.experiments.runner import real_run
+from chaos.experiments.runner.real_run import (
+    RunRequest,
+    _beside,
+    _died,
+    _last_look,
+    _performed,
+    _problems,
+)
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.deployments.startup import Wiring
 from tests.unit.chaos.stand_ins import NAMES, Cluster, Eyes
 
 
@@ -103,7 +110,7 @@ class Script(Baseline):
     def __init__(self, do: Callable[[], None]) -> None:
         self._do = do
 
-    async def perform(self, stage: Stage) -> None:
+    async def perform(self, stage: TrialContext) -> None:
         self._do()
 
 
@@ -232,7 +239,7 @@ async def test_the_last_look_shows_all_who_serve(monkeypatch: pytest.MonkeyPatch
 async def test_who_tells_no_figures_at_the_end_ends_the_run(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(runner, "_LAST_LOOK_S_MAX", 0.01)
+    monkeypatch.setattr(real_run, "_LAST_LOOK_S_MAX", 0.01)
     cluster = Cluster()
     del cluster.observer.seen["n2"]
     with pytest.raises(ClusterError, match="a node does not tell its figures"):
@@ -245,8 +252,8 @@ async def test_a_run_that_is_interrupted_says_what_it_was_and_cannot_be_judged(
     async def fail(*_: object) -> Trial:
         raise ClusterError("no cluster")
 
-    monkeypatch.setattr(runner, "perform_trial", fail)
-    order = Order(
+    monkeypatch.setattr(real_run, "perform_trial", fail)
+    order = RunRequest(
         experiment=Baseline(),
         seed=7,
         cuts=(),
@@ -255,7 +262,7 @@ async def test_a_run_that_is_interrupted_says_what_it_was_and_cannot_be_judged(
         wiring=Wiring(),
     )
     with pytest.raises(ClusterError, match="no cluster"):
-        await runner.run(order, cast("Api", None), "2.12.0", Silent(), spoiled=lambda trial: "")
+        await real_run.run(order, cast("Api", None), "2.12.0", Silent(), spoiled=lambda trial: "")
     assert read_run(tmp_path).command == order.command
     with pytest.raises(RecordingError, match="cannot read"):
         load(tmp_path)

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from chaos.host.waiting import until
-from chaos.trial import sampling
-from chaos.trial.sampling import KEPT, Sampler
+from chaos.clusters.host.waiting import until
+from chaos.experiments.trial import sampling
+from chaos.experiments.trial.sampling import KEPT, Sampler
 from tests.unit.chaos.stand_ins import NAMES, Cluster
 
 PLACE = ("siblings", "b", "k")

@@ -6,12 +6,12 @@ from itertools import repeat
 
 import pytest
 
+from chaos.checkers.recordings.recording import Probe
+from chaos.clusters.host import waiting
 from chaos.errors import ClusterError
-from chaos.host import waiting
-from chaos.model.links import Link
-from chaos.model.recording import Probe
-from chaos.trial import self_checks as distrust
-from chaos.trial.self_checks import acquainted, leak_test
+from chaos.experiments.trial import self_checks
+from chaos.experiments.trial.self_checks import acquainted, leak_test
+from chaos.faults.links import Link
 from tests.unit.chaos.stand_ins import NAMES, Cluster, Eyes
 
 HEARD = "requests_from_peers_total"
@@ -21,7 +21,7 @@ Change = Callable[[Eyes], None]
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(distrust, "_SILENT_S", 0.0)
+    monkeypatch.setattr(self_checks, "_SILENT_S", 0.0)
     monkeypatch.setattr(waiting, "_LOOK_S", 0.0)
 
 
@@ -152,7 +152,7 @@ async def test_a_node_that_says_late_whom_it_reaches_is_asked_again(
 async def test_nodes_that_do_not_find_each_other_again_end_the_run(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(distrust, "_ACQUAINTED_S_MAX", 0.01)
+    monkeypatch.setattr(self_checks, "_ACQUAINTED_S_MAX", 0.01)
     cluster = Cluster()
     cluster.divided("n1 n2", "n3")
     with pytest.raises(ClusterError, match=r"after 0\.01 s the nodes of a healthy cluster do not"):

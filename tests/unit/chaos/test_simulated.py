@@ -9,25 +9,25 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 
-from chaos.checkers import primaries
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.rules import primaries
 from chaos.cli import main
+from chaos.experiments.catalogue.half_split import PRIMARY_QUORUM, SIDES, halves
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.half_split import PRIMARY_QUORUM, SIDES, halves
-from chaos.experiments.measuring import as_the_ring_says
-from chaos.model.faults import Killed, Scheduled
-from chaos.model.findings import Verdict
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.verbs import FaultSpec
-from chaos.run import simulating
-from chaos.run.judging import judge
-from chaos.run.runner import Order
-from chaos.trial.cluster import Wiring
-from chaos.trial.plan import NODES, TrialPlan, crew, in_each
+from chaos.experiments.measurements.availability import as_the_ring_says
+from chaos.experiments.runner import simulated_run
+from chaos.experiments.runner.judging import judge
+from chaos.experiments.runner.real_run import RunRequest
+from chaos.experiments.trial.deployments.startup import Wiring
+from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
+from chaos.faults.fault import FaultSpec
+from chaos.faults.plans import Killed, Scheduled
 from chaos.workloads.registers import Registers
 from tests.planted.bugs import BUGS
 from tests.unit.chaos.test_runner import Silent
 
-STRICT = Mode(r=2, w=2, sloppy=False)
+STRICT = ConsistencyMode(r=2, w=2, sloppy=False)
 
 
 def simulated(plan, directory, *expectations):
@@ -40,11 +40,11 @@ def simulated(plan, directory, *expectations):
         def trials(self, cuts, seed):
             return (replace(plan, frugal=True),)
 
-    order = Order(
+    order = RunRequest(
         experiment=Made(), seed=1, cuts=(), command="", directory=directory, wiring=Wiring()
     )
-    simulating.require_simulable(order)
-    recording = simulating.run(order, Silent())
+    simulated_run.require_simulable(order)
+    recording = simulated_run.run(order, Silent())
     rules = judge(order.experiment, recording).findings.rules
     return recording.trials[0], {r.rule: r.said for r in rules if r.verdict is not Verdict.PASS}
 
@@ -56,7 +56,7 @@ def split(*modes):
 
 @pytest.mark.slow
 def test_flows_of_one_seed_get_the_same_requests_and_fare_as_predicted(tmp_path):
-    modes = STRICT, Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW), PRIMARY_QUORUM
+    modes = STRICT, ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW), PRIMARY_QUORUM
     trial, broken = simulated(split(*modes), tmp_path, as_the_ring_says)
     assert not broken
     homes = {(one.bucket, one.key): one.primaries for one in trial.head.placements}

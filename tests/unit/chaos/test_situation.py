@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.breakable.situation import ShownNode, Situation
+from chaos.clusters.cluster_state import ClusterState, ShownNode
 from chaos.errors import SettingError
-from chaos.model import links
-from chaos.model.verbs import parse_groups
+from chaos.faults import links
+from chaos.faults.fault import parse_groups
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 PRIMARIES = list(combinations(NODES, 3))
@@ -18,7 +18,7 @@ PRIMARIES = list(combinations(NODES, 3))
 
 def situation(ways=(), **states):
     nodes = {name: ShownNode("", states.get(name, "serving")) for name in NODES}
-    return Situation(nodes=nodes, cuts=[way[:2] for way in ways])
+    return ClusterState(nodes=nodes, cuts=[way[:2] for way in ways])
 
 
 def test_each_key_has_its_strict_quorum_on_one_side_of_a_split():
@@ -34,7 +34,7 @@ def test_a_lone_node_is_not_said_to_have_a_quorum():
 @pytest.mark.parametrize(("delay_ms", "is_promised"), [(400, True), (3000, False)])
 def test_no_quorum_is_promised_over_links_that_are_too_slow(delay_ms, is_promised):
     delays = [(*way[:2], delay_ms) for way in links.isolate("n1", NODES)]
-    slow = Situation(nodes=situation().nodes, delays=delays)
+    slow = ClusterState(nodes=situation().nodes, delays=delays)
     assert ("all keys at n1" in slow.meaning(PRIMARIES)) is is_promised
 
 

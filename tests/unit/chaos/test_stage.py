@@ -7,16 +7,16 @@ from random import Random
 
 import pytest
 
-from chaos.access.clients import LabClient
+from chaos.checkers.recordings.recording import LATE, RecordedFault, TimeBounds
+from chaos.clusters.host import waiting
 from chaos.errors import ClusterError, NodeLost
-from chaos.host import waiting
-from chaos.model.faults import Cut, Killed, Paused, Scheduled
-from chaos.model.links import CutKind, Link, Stream, latency, one_way, replies_only, split
-from chaos.model.recording import LATE, Edge, Fault
-from chaos.trial import stage as stage_module
-from chaos.trial.playing import play
-from chaos.trial.sampling import WATCHED_MAX
-from chaos.trial.stage import Stage, Traffic
+from chaos.experiments.trial import context
+from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.run_plan import play
+from chaos.experiments.trial.sampling import WATCHED_MAX
+from chaos.faults.links import CutKind, Link, Stream, latency, one_way, replies_only, split
+from chaos.faults.plans import Cut, Killed, Paused, Scheduled
+from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload
 from tests.unit.chaos.stand_ins import MODE, NAMES, Cluster
 
@@ -31,7 +31,7 @@ class GivenUp(Exception):
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(waiting, "_LOOK_S", 0.001)
-    monkeypatch.setattr(stage_module, "_ACT_S", 0.0)
+    monkeypatch.setattr(context, "_ACT_S", 0.0)
 
 
 @pytest.fixture
@@ -39,14 +39,14 @@ async def cluster() -> Cluster:
     return Cluster()
 
 
-def names(stage: Stage) -> list[str]:
+def names(stage: TrialContext) -> list[str]:
     return [mark.name for mark in stage.marks]
 
 
 FAULTS = ["cut", "toxic", "killed", "paused", "clock_off"]
 
 
-def breaking(stage: Stage, what: str) -> AbstractAsyncContextManager[None]:
+def breaking(stage: TrialContext, what: str) -> AbstractAsyncContextManager[None]:
     """The fault that is called so, of n1 or its links."""
     if what == "cut":
         return stage.cut(SIDES, CutKind.DROP, "n1 | n2 n3")
@@ -106,7 +106,7 @@ async def test_a_wipe_is_over_as_soon_as_it_is_done(cluster: Cluster) -> None:
     async with stage.killed("n1"):
         await stage.wipe("n1")
     wipe = stage.faults[1]
-    assert wipe == Fault(
+    assert wipe == RecordedFault(
         kind="wipe",
         said="n1 lost its disk",
         targets=("n1",),
@@ -175,7 +175,7 @@ async def test_two_cuts_that_begin_at_once_are_two(cluster: Cluster) -> None:
 # Waiting
 
 
-async def settles(stage: Stage) -> bool:
+async def settles(stage: TrialContext) -> bool:
     """Whether the nodes know by now whom they reach."""
     before, eyes = len(stage.marks), cluster_of(stage).observer
     asking, looks = asyncio.ensure_future(stage.noticed()), eyes.looks
@@ -192,7 +192,7 @@ async def settles(stage: Stage) -> bool:
     return True
 
 
-def cluster_of(stage: Stage) -> Cluster:
+def cluster_of(stage: TrialContext) -> Cluster:
     lab: object = stage.lab
     assert isinstance(lab, Cluster)
     return lab
@@ -252,7 +252,7 @@ async def test_a_node_that_serves_and_does_not_answer_is_waited_for(cluster: Clu
 async def test_if_the_nodes_never_notice_the_run_ends(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stage_module, "NOTICED_S_MAX", 0.01)
+    monkeypatch.setattr(context, "NOTICED_S_MAX", 0.01)
     stage = cluster.stage()
     with pytest.raises(ClusterError, match=r"after 0\.01 s the nodes do not know"):
         async with stage.cut(SIDES, CutKind.REFUSE, "n1 | n2 n3"):
@@ -367,7 +367,7 @@ async def test_an_edge_lasts_from_before_the_work_to_after_it(cluster: Cluster) 
     stage = cluster.stage()
     async with stage.paused("n1"):
         pass
-    assert stage.faults[0].began == Edge(from_s=1.0, until_s=2.0)
+    assert stage.faults[0].began == TimeBounds(from_s=1.0, until_s=2.0)
 
 
 # What a plan may ask for

@@ -2,10 +2,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.model.values import SEPARATOR, Named, named, text_of
+from chaos.checkers.recordings.values import SEPARATOR, TaggedValue, named, text_of
 
-LONG = Named(key="k1", client="a1", number=7, filler_bytes=40_000)
-OTHER = Named(key="k1", client="a1", number=8, filler_bytes=40_000)
+LONG = TaggedValue(key="k1", client="a1", number=7, filler_bytes=40_000)
+OTHER = TaggedValue(key="k1", client="a1", number=8, filler_bytes=40_000)
 BLOCK = 4096
 
 texts = st.text(st.characters(exclude_characters=SEPARATOR, exclude_categories=["Cs"]))
@@ -15,7 +15,9 @@ texts = st.text(st.characters(exclude_characters=SEPARATOR, exclude_categories=[
 def test_a_value_says_where_it_belongs_and_who_wrote_it(
     key: str, client: str, number: int, payload: str, filler_bytes: int
 ) -> None:
-    value = Named(key=key, client=client, number=number, payload=payload, filler_bytes=filler_bytes)
+    value = TaggedValue(
+        key=key, client=client, number=number, payload=payload, filler_bytes=filler_bytes
+    )
     assert named(str(value)) == value
     assert text_of(value.body) == str(value)
     assert len(value.body) >= filler_bytes
@@ -23,13 +25,13 @@ def test_a_value_says_where_it_belongs_and_who_wrote_it(
 
 def test_values_of_older_recordings_are_understood() -> None:
     old = "k1|a1|7|3,4|eb21054e"
-    assert named(old) == Named(key="k1", client="a1", number=7, payload="3,4")
+    assert named(old) == TaggedValue(key="k1", client="a1", number=7, payload="3,4")
     assert text_of(old.encode()) == old
 
 
 @given(st.data())
 def test_a_value_that_is_not_whole_is_none(data: st.DataObject) -> None:
-    text = str(Named(key="k1", client="a1", number=7, payload="3,4"))
+    text = str(TaggedValue(key="k1", client="a1", number=7, payload="3,4"))
     at = data.draw(st.integers(0, len(text) - 1))
     other = data.draw(st.characters(codec="ascii").filter(lambda letter: letter != text[at]))
     assert named(text[:at] + other + text[at + 1 :]) is None
@@ -41,7 +43,7 @@ def test_texts_that_nobody_here_wrote_are_none() -> None:
         assert named(text) is None
 
 
-def block(value: Named, number: int) -> bytes:
+def block(value: TaggedValue, number: int) -> bytes:
     return value.body[number * BLOCK :][:BLOCK]
 
 

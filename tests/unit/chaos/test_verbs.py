@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from chaos.errors import SettingError
-from chaos.model import links
-from chaos.model.faults import ClockOff, Killed, Paused
-from chaos.model.links import CutKind, Link, Stream, Way
-from chaos.model.verbs import VERBS, FaultSpec
+from chaos.faults import links
+from chaos.faults.fault import VERBS, FaultSpec
+from chaos.faults.links import CutKind, Direction, Link, Stream
+from chaos.faults.plans import ClockOff, Killed, Paused
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 FORMS = [
@@ -90,7 +90,7 @@ def plans(words, **more):
 def test_faults_of_links_become_the_plans_of_the_lab():
     [split] = plans("split n1,n2", kind=CutKind.STALL)
     assert (split.ways, split.kind) == (links.split([NODES[:2], NODES[2:]]), CutKind.STALL)
-    assert plans("cut n1 n2 --one-way")[0].ways == {Way("n1", "n2")}
+    assert plans("cut n1 n2 --one-way")[0].ways == {Direction("n1", "n2")}
     [delay] = plans("delay n1 --ms 9")
     assert len(delay.toxics) == 8
     assert all(links.latency(way, 9) in delay.toxics[Link("n3", "n1")] for way in Stream)

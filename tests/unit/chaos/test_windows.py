@@ -5,22 +5,22 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
-from chaos.model.recording import Edge, Fault, Mark, Trial
-from chaos.model.windows import Window, broken, noticed, quiet, unnoticed
+from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial, TrialEvent
+from chaos.checkers.recordings.windows import Window, broken, noticed, quiet, unnoticed
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 
 
-def trial(*faults: Fault, marked: Sequence[Mark] = ()) -> Trial:
+def trial(*faults: RecordedFault, marked: Sequence[TrialEvent] = ()) -> Trial:
     return Told(head={"faults": faults, "marks": marked, "duration_s": 30.0}).trial()
 
 
-def edged(began: tuple[float, float], ended: tuple[float, float] | None) -> Fault:
-    return Fault(
+def edged(began: tuple[float, float], ended: tuple[float, float] | None) -> RecordedFault:
+    return RecordedFault(
         kind="cut",
         said="cut",
         targets=("n1->n2",),
-        began=Edge(from_s=began[0], until_s=began[1]),
-        ended=None if ended is None else Edge(from_s=ended[0], until_s=ended[1]),
+        began=TimeBounds(from_s=began[0], until_s=began[1]),
+        ended=None if ended is None else TimeBounds(from_s=ended[0], until_s=ended[1]),
     )
 
 
@@ -44,7 +44,9 @@ def test_several_faults_break_it_from_the_first_to_the_last() -> None:
 
 
 @pytest.mark.parametrize("others", [(), (fault("kill", 6, 8),)])
-def test_a_fault_that_was_not_taken_back_lasts_to_the_end(others: tuple[Fault, ...]) -> None:
+def test_a_fault_that_was_not_taken_back_lasts_to_the_end(
+    others: tuple[RecordedFault, ...],
+) -> None:
     assert broken(trial(fault("cut", 4, None), *others)) == Window(4, 30.0)
 
 

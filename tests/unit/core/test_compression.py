@@ -10,7 +10,7 @@ import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from dynamo.core import codec
 from dynamo.core.codec import decode_value, encode_siblings, encode_value, uncompressed_bytes
 from dynamo.core.compression import BODY_BYTES_MAX, BODY_BYTES_MIN, COMPRESSION_RATIO_MAX

@@ -1,17 +1,17 @@
 """Histories made by hand, a line for each operation."""
 
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Operation, Outcome
 
-SIBLINGS = Mode(r=2, w=2, sloppy=False)
-LWW = Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
+SIBLINGS = ConsistencyMode(r=2, w=2, sloppy=False)
+LWW = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
 MODES = (SIBLINGS, LWW)
 
 
 class ByHand:
     """Operations in one mode; every method returns the index of what it adds."""
 
-    def __init__(self, mode: Mode = SIBLINGS) -> None:
+    def __init__(self, mode: ConsistencyMode = SIBLINGS) -> None:
         self.mode = mode
         self.operations: list[Operation] = []
 

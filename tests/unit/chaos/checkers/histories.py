@@ -14,29 +14,29 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TypedDict, Unpack
 
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import (
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import (
     Action,
-    Edge,
-    Fault,
     HeldValue,
-    Mark,
     Operation,
     Outcome,
     Placement,
     Probe,
+    RecordedFault,
     ReplicaState,
     Sample,
+    TimeBounds,
     Trial,
+    TrialEvent,
     TrialHead,
 )
-from chaos.model.values import Named
+from chaos.checkers.recordings.values import TaggedValue
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 PRIMARIES = NODES[:3]
 
-SIBLINGS = Mode(r=2, w=2, sloppy=False)
-LWW = Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
+SIBLINGS = ConsistencyMode(r=2, w=2, sloppy=False)
+LWW = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
 
 OK, FAIL, INFO = Outcome.OK, Outcome.FAIL, Outcome.INFO
 
@@ -69,7 +69,7 @@ class Told:
         head: fields of the trial's head that are not the usual ones.
     """
 
-    mode: Mode = SIBLINGS
+    mode: ConsistencyMode = SIBLINGS
     operations: list[Operation] = field(default_factory=list)
     states: dict[tuple[str, str], ReplicaState] = field(default_factory=dict)
     samples: list[Sample] = field(default_factory=list)
@@ -78,7 +78,7 @@ class Told:
 
     def write(self, name: str, *, key: str = "k", **how: Unpack[How]) -> Operation:
         """A PUT of a value that holds `name`."""
-        text = str(Named(key=key, client=how.get("by", "c1"), number=1, payload=name))
+        text = str(TaggedValue(key=key, client=how.get("by", "c1"), number=1, payload=name))
         return self.add(Action.PUT, key=key, written=text, **how)
 
     def delete(self, name: str = "d", **how: Unpack[How]) -> Operation:
@@ -203,14 +203,14 @@ def sample(at_s: float, **figures: float) -> Sample:
     )
 
 
-def fault(kind: str, from_s: float, until_s: float | None, *targets: str) -> Fault:
+def fault(kind: str, from_s: float, until_s: float | None, *targets: str) -> RecordedFault:
     """A fault with sharp edges."""
-    return Fault(
+    return RecordedFault(
         kind=kind,
         said=f"{kind} of {' '.join(targets)}",
         targets=targets,
-        began=Edge(from_s=from_s, until_s=from_s),
-        ended=None if until_s is None else Edge(from_s=until_s, until_s=until_s),
+        began=TimeBounds(from_s=from_s, until_s=from_s),
+        ended=None if until_s is None else TimeBounds(from_s=until_s, until_s=until_s),
     )
 
 
@@ -218,5 +218,5 @@ def probe(name: str, *, passed: bool = True) -> Probe:
     return Probe(name=name, passed=passed, said=f"{name} was looked at")
 
 
-def marks(**at_s: float) -> tuple[Mark, ...]:
-    return tuple(Mark(name=name, at_s=moment_s) for name, moment_s in at_s.items())
+def marks(**at_s: float) -> tuple[TrialEvent, ...]:
+    return tuple(TrialEvent(name=name, at_s=moment_s) for name, moment_s in at_s.items())

@@ -1,7 +1,7 @@
 """The order of writes, from contexts alone: what is certain in it and what is only possible."""
 
-from chaos.checkers.causality import Causality
-from chaos.model.recording import Operation
+from chaos.checkers.recordings.recording import Operation
+from chaos.checkers.support.causality import Causality
 from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
 
 

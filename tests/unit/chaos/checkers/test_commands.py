@@ -5,11 +5,11 @@ from random import Random
 
 from msgspec.structs import replace
 
-from chaos.checkers import commands
-from chaos.checkers.rules import standard
-from chaos.model.commands import INCREMENTS, STRIDE, Verb
-from chaos.model.findings import Verdict
-from chaos.model.recording import Action, Outcome
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.commands import INCREMENTS, STRIDE, Verb
+from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.checkers.rules import commands
+from chaos.checkers.rules.standard import standard
 from chaos.workloads.redis_clients import LINEARIZABLE
 from tests.unit.chaos.checkers.histories import Told
 

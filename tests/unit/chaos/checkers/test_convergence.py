@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers import convergence
-from chaos.model.findings import RuleOutcome, Verdict
-from chaos.model.recording import Trial
+from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.rules import convergence
 from tests.unit.chaos.checkers.histories import Told, marks
 
 

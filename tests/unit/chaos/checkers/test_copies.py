@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.copies import KEPT_IN_MOVE, ON_W_NODES
-from chaos.checkers.rules import standard
-from chaos.model.findings import Verdict
-from chaos.model.recording import Copies
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.recording import Copies
+from chaos.checkers.rules.copies import KEPT_IN_MOVE, ON_W_NODES
+from chaos.checkers.rules.standard import standard
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 
 

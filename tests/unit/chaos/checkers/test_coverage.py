@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from chaos.checkers.coverage import HINT, REPAIR, SIBLINGS, UNMET, check
-from chaos.model.findings import Verdict
+from chaos.checkers.findings import Verdict
+from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET, check
 from tests.unit.chaos.checkers.histories import INFO, Told
 from tests.unit.chaos.experiments.findings import looked
 

@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers import datatypes
-from chaos.checkers.rules import standard
-from chaos.model.findings import Verdict
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Action, Outcome
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.checkers.rules import datatypes
+from chaos.checkers.rules.standard import standard
 from tests.unit.chaos.experiments.recordings import Cut
 
 OUTCOMES = {"acknowledged": Outcome.OK, "unknown": Outcome.INFO, "failed": Outcome.FAIL}
@@ -28,7 +28,7 @@ OUTCOMES = {"acknowledged": Outcome.OK, "unknown": Outcome.INFO, "failed": Outco
     ],
 )
 def test_the_end_has_what_was_acknowledged_and_nothing_that_failed(datatype, shown, verdict):
-    cut = Cut(mode=Mode(r=2, w=2, sloppy=True, conflicts=datatype))
+    cut = Cut(mode=ConsistencyMode(r=2, w=2, sloppy=True, conflicts=datatype))
     cut.asks("A", Action.PUT, [1.0, 2.0, 3.0])
     cut.operations = [
         replace(update, written=name, outcome=outcome)

@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.expiry import ON_TIME, ONE_HOLDER, longest_counts
-from chaos.checkers.rules import standard
-from chaos.model.expiry import EARLY, LATE, LEASE_S, LONG, SHORT, TOUCH, WRITTEN
-from chaos.model.findings import Verdict
-from chaos.model.recording import Action
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.expiry import EARLY, LATE, LEASE_S, LONG, SHORT, TOUCH, WRITTEN
+from chaos.checkers.recordings.recording import Action
+from chaos.checkers.rules.expiry import ON_TIME, ONE_HOLDER, longest_counts
+from chaos.checkers.rules.standard import standard
 from chaos.workloads.redis_clients import REDIS
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, Told, fault
 

@@ -1,9 +1,9 @@
 """Crashes, failed jobs and growth, each by the process it happened in."""
 
-from chaos.checkers import health
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.recording import Sample, Trial
+from chaos.checkers.rules import health
 from chaos.checkers.support.processes import lives
-from chaos.model.findings import Verdict
-from chaos.model.recording import Sample, Trial
 from tests.unit.chaos.checkers.histories import NODES, Told, sample
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from chaos.checkers import hints
-from chaos.model.findings import Verdict
+from chaos.checkers.findings import Verdict
+from chaos.checkers.rules import hints
 from tests.unit.chaos.checkers.histories import HINTS, Told
 
 

@@ -1,12 +1,12 @@
 """What failed for certain is never seen again, by anybody, anywhere."""
 
-from chaos.checkers import honesty
-from chaos.model.findings import RuleOutcome, Verdict
+from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.rules import definite_failures
 from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
 
 
 def _check(told: Told) -> RuleOutcome:
-    return honesty.check(told.trial())
+    return definite_failures.check(told.trial())
 
 
 def test_unknown_outcomes_may_surface_or_not() -> None:

@@ -1,7 +1,7 @@
 """Every value that is read is whole, belongs to its key, and was written before."""
 
-from chaos.checkers import integrity
-from chaos.model.findings import RuleOutcome, Verdict
+from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.rules import integrity
 from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
 
 

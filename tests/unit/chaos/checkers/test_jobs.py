@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers import jobs
-from chaos.model.findings import Verdict
-from chaos.model.recording import Action
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.recording import Action
+from chaos.checkers.rules import jobs
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, Told
 
 

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from chaos.checkers import last_reads
-from chaos.model.findings import Verdict
-from chaos.model.recording import Outcome
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.recording import Outcome
+from chaos.checkers.rules import last_reads
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, stamped
 
 

@@ -1,8 +1,8 @@
 """Where the last write wins, losses are counted, and the little that is promised must hold."""
 
-from chaos.checkers import last_write_wins
-from chaos.checkers.last_write_wins import lost_updates
-from chaos.model.findings import RuleOutcome, Verdict
+from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.rules import last_write_wins
+from chaos.checkers.rules.last_write_wins import lost_updates
 from tests.unit.chaos.checkers.histories import FAIL, INFO, LWW, SIBLINGS, Told, stamped
 
 

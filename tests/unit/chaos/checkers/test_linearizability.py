@@ -8,15 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.checkers.linearizability import (
+from chaos.checkers.linearizability.history_check import (
     Linearizable,
     NotLinearizable,
     Unknown,
     check,
     check_each,
 )
-from chaos.model.recording import Action, Operation, Outcome
-from chaos.model.values import Named
+from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.values import TaggedValue
 from tests.unit.chaos.checkers.by_hand import ByHand
 
 INFO, FAIL = Outcome.INFO, Outcome.FAIL
@@ -110,7 +110,7 @@ def test_objects_are_checked_each_by_itself() -> None:
 
 def test_a_read_that_shows_what_was_replaced_is_told_step_by_step() -> None:
     story = ByHand()
-    old, new = (str(Named(key="k", client="c1", number=n)) for n in (1, 2))
+    old, new = (str(TaggedValue(key="k", client="c1", number=n)) for n in (1, 2))
     story.put(old, 0, 0.1)
     story.put(new, 0.2, 0.3)
     story.get(old, from_s=0.4, until_s=0.5)

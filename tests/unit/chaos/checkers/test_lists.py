@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.lists import RULE
-from chaos.checkers.rules import standard
-from chaos.model.recording import KeyList
+from chaos.checkers.recordings.recording import KeyList
+from chaos.checkers.rules.lists import RULE
+from chaos.checkers.rules.standard import standard
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, Told, fault
 
 BEFORE, MEANWHILE, AFTER = (4.0, 4.1), (4.9, 5.5), (7.0, 7.1)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from chaos.checkers import lost_writes
+from chaos.checkers.findings import Verdict
+from chaos.checkers.rules import lost_writes
 from chaos.errors import RecordingError
-from chaos.model.findings import Verdict
 from tests.unit.chaos.checkers.histories import FAIL, INFO, LWW, OK, PRIMARIES, Told
 
 

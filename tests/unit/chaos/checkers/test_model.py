@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
-from chaos.checkers import lost_writes, resurrection, sibling_sets
-from chaos.checkers.rules import standard
-from chaos.model.findings import Verdict
-from chaos.model.recording import Action, Operation, Outcome, Trial
-from chaos.model.values import Named
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.values import TaggedValue
+from chaos.checkers.rules import lost_writes, resurrection, sibling_sets
+from chaos.checkers.rules.standard import standard
 from tests.search import sized
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, How, Told
 
@@ -121,7 +121,7 @@ class Store:
 
     def _begin(self, index: int, step: Step, context: Writes) -> None:
         self.past[index] = context
-        self._texts[index] = str(Named(key="k", client="c1", number=index))
+        self._texts[index] = str(TaggedValue(key="k", client="c1", number=index))
         if step.action is Action.DELETE:
             self._deletes.add(index)
 

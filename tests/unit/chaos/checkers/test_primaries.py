@@ -2,14 +2,14 @@
 
 import pytest
 
-from chaos.checkers import primaries
-from chaos.checkers.rules import standard
-from chaos.model.findings import Verdict
-from chaos.model.modes import Mode
-from chaos.model.recording import Action
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action
+from chaos.checkers.rules import primaries
+from chaos.checkers.rules.standard import standard
 from tests.unit.chaos.experiments.recordings import Cut
 
-MODE = Mode(r=2, w=2, sloppy=True, pr=2, pw=2)
+MODE = ConsistencyMode(r=2, w=2, sloppy=True, pr=2, pw=2)
 
 
 @pytest.mark.parametrize("action", [Action.GET, Action.PUT])
@@ -32,7 +32,9 @@ def test_only_the_side_with_two_primaries_may_answer_in_a_split(
     assert (outcome.verdict, outcome.is_safety) == (verdict, True)
 
 
-@pytest.mark.parametrize(("mode", "applies"), [(MODE, True), (Mode(r=2, w=2, sloppy=True), False)])
+@pytest.mark.parametrize(
+    ("mode", "applies"), [(MODE, True), (ConsistencyMode(r=2, w=2, sloppy=True), False)]
+)
 def test_the_rule_is_checked_where_a_mode_asks_for_primaries(mode, applies):
     made = Cut(mode=mode)
     made.asks("A", Action.GET, [15.0])
@@ -41,4 +43,4 @@ def test_the_rule_is_checked_where_a_mode_asks_for_primaries(mode, applies):
 
 @pytest.mark.parametrize(("pr", "pw", "overlaps"), [(2, 2, True), (1, 2, False), (0, 3, False)])
 def test_sloppy_quorums_overlap_by_their_primaries(pr, pw, overlaps):
-    assert Mode(r=2, w=3, sloppy=True, pr=pr, pw=pw).overlaps is overlaps
+    assert ConsistencyMode(r=2, w=3, sloppy=True, pr=pr, pw=pw).overlaps is overlaps

@@ -1,6 +1,6 @@
 """What is said of reads: how stale, and whose sessions they broke."""
 
-from chaos.checkers.reads import table
+from chaos.checkers.rules.reads import table
 from tests.unit.chaos.checkers.histories import Told
 
 

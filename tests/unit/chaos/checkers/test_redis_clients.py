@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers import redis_clients
-from chaos.checkers.rules import standard
-from chaos.model.findings import Verdict
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Action, Outcome
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.checkers.rules import redis_clients
+from chaos.checkers.rules.standard import standard
 from tests.unit.chaos.experiments.recordings import Cut
 
 OK, INFO, FAIL = Outcome.OK, Outcome.INFO, Outcome.FAIL
@@ -30,7 +30,7 @@ OK, INFO, FAIL = Outcome.OK, Outcome.INFO, Outcome.FAIL
     ],
 )
 def test_a_read_after_two_writes(workload, outcomes, shown, holds):
-    cut = Cut(mode=Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS))
+    cut = Cut(mode=ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS))
     cut.asks("A", Action.PUT, [1.0, 2.0])
     cut.operations = [
         replace(write, workload=workload, written=name, outcome=outcome)
@@ -44,7 +44,7 @@ def test_a_read_after_two_writes(workload, outcomes, shown, holds):
 
 @pytest.mark.parametrize(("reply", "holds"), [("1", False), ("2", True), ("3", False)])
 def test_the_reply_to_an_increment_counts_those_before_it(reply, holds):
-    cut = Cut(mode=Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS))
+    cut = Cut(mode=ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS))
     cut.asks("A", Action.PUT, [1.0, 2.0])
     cut.operations = [
         replace(write, workload="counters", shown=(shown,))

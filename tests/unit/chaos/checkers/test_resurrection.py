@@ -1,7 +1,7 @@
 """What was replaced or deleted, as anybody knows, does not come back."""
 
-from chaos.checkers import resurrection
-from chaos.model.findings import RuleOutcome, Verdict
+from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.rules import resurrection
 from tests.unit.chaos.checkers.histories import INFO, Told, fault
 
 

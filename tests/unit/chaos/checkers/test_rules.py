@@ -3,21 +3,21 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers import (
+from chaos.checkers.findings import Verdict, overall
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Sample
+from chaos.checkers.rules import (
     datatypes,
+    definite_failures,
+    fault_effects,
     hints,
-    honesty,
     integrity,
     last_write_wins,
     lost_writes,
     redis_clients,
     sessions,
-    witness,
 )
-from chaos.checkers.rules import standard
-from chaos.model.findings import Verdict, overall
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Action, Sample
+from chaos.checkers.rules.standard import standard
 from tests.unit.chaos.checkers.histories import FAIL, LWW, SIBLINGS, Told, fault, sample, stamped
 
 
@@ -40,7 +40,7 @@ def test_objects_with_siblings_and_such_where_the_last_write_wins_have_rules_of_
 )
 @pytest.mark.parametrize("shown", [("stored",), ("refused",)])
 def test_in_a_mixed_trial_each_rule_judges_its_own_keys(kind, rule, shown):
-    other = Mode(r=2, w=2, sloppy=False, conflicts=kind)
+    other = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=kind)
     told = Told(head={"modes": (SIBLINGS, other)})
     told.ends(told.write("x"))
     told.mode = other
@@ -52,7 +52,7 @@ def test_in_a_mixed_trial_each_rule_judges_its_own_keys(kind, rule, shown):
     trial = replace(told.trial(), last_reads=(replace(read, bucket="other"),))
     verdicts = {outcome.rule: outcome.verdict for outcome in standard(trial)}
     assert verdicts[integrity.RULE] is verdicts[lost_writes.RULE] is Verdict.PASS
-    assert verdicts[rule] is verdicts[honesty.RULE]
+    assert verdicts[rule] is verdicts[definite_failures.RULE]
     assert verdicts[rule] is (Verdict.PASS if shown == ("stored",) else Verdict.FAIL)
 
 
@@ -61,7 +61,7 @@ def test_in_a_mixed_trial_each_rule_judges_its_own_keys(kind, rule, shown):
     [("c1", 9.0, Verdict.FAIL), ("c2", 9.0, Verdict.PASS), ("c1", 0.5, Verdict.PASS)],
 )
 def test_a_token_holds_for_its_own_client_until_a_disk_is_lost(writer, lost_s, verdict):
-    mode = Mode(r=1, w=1, sloppy=True, token=True)
+    mode = ConsistencyMode(r=1, w=1, sloppy=True, token=True)
     told = Told(mode=mode, head={"modes": (mode,), "faults": (fault("wipe", lost_s, 9.0, "n1"),)})
     told.write("x", by=writer)
     told.read(by="c1")
@@ -99,4 +99,4 @@ def _of(told: Told, rule: str) -> Verdict:
 def test_a_fault_of_a_disk_must_show_in_the_figures(kind, figure, later, verdict):
     told = Told(head={"faults": (fault(kind, 1.5, 2.0, "n1"),)})
     told.samples = [sample(1.0, **{figure: 1}), sample(2.0, **{figure: later})]
-    assert witness.check(told.trial()).verdict is verdict
+    assert fault_effects.check(told.trial()).verdict is verdict

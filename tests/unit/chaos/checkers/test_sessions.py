@@ -2,9 +2,9 @@
 
 import pytest
 
-from chaos.checkers.sessions import Guarantee, sessions
-from chaos.model.modes import Mode
-from chaos.model.recording import Outcome
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Outcome
+from chaos.checkers.rules.sessions import Guarantee, sessions
 from tests.unit.chaos.checkers.by_hand import LWW, MODES, SIBLINGS, ByHand
 
 OWN, SEEN = Guarantee.READ_YOUR_WRITES, Guarantee.MONOTONIC_READS
@@ -19,7 +19,7 @@ def _found(story: ByHand) -> list[tuple[Guarantee, int, tuple[int, ...]]]:
 
 
 @both_kinds
-def test_a_client_that_does_not_read_its_own_write_is_listed(mode: Mode) -> None:
+def test_a_client_that_does_not_read_its_own_write_is_listed(mode: ConsistencyMode) -> None:
     story = ByHand(mode)
     write = story.put("x", 0, 1, by="c1")
     read = story.get(from_s=2, until_s=3, by="c1")
@@ -28,7 +28,7 @@ def test_a_client_that_does_not_read_its_own_write_is_listed(mode: Mode) -> None
 
 
 @both_kinds
-def test_a_client_that_does_not_see_again_what_it_saw_is_listed(mode: Mode) -> None:
+def test_a_client_that_does_not_see_again_what_it_saw_is_listed(mode: ConsistencyMode) -> None:
     story = ByHand(mode)
     write = story.put("x", 0, 1, by="c1")
     story.get("x", from_s=0, until_s=1, by="c2")
@@ -38,7 +38,7 @@ def test_a_client_that_does_not_see_again_what_it_saw_is_listed(mode: Mode) -> N
 
 
 @both_kinds
-def test_what_replaced_a_write_will_do(mode: Mode) -> None:
+def test_what_replaced_a_write_will_do(mode: ConsistencyMode) -> None:
     story = ByHand(mode)
     story.put("x", 0, 1, by="c1")
     seen = story.get("x", from_s=2, until_s=3, by="c1")

@@ -2,8 +2,8 @@
 
 import pytest
 
-from chaos.checkers import sibling_sets
-from chaos.model.findings import RuleOutcome, Verdict
+from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.rules import sibling_sets
 from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
 
 

@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.checkers.staleness import (
+from chaos.checkers.recordings.recording import Outcome
+from chaos.checkers.rules.staleness import (
     ReadCheck,
     Spread,
     by_mode_and_side,
@@ -13,7 +14,6 @@ from chaos.checkers.staleness import (
     staleness,
     within,
 )
-from chaos.model.recording import Outcome
 from tests.unit.chaos.checkers.by_hand import LWW, MODES, SIBLINGS, ByHand
 
 INFO = Outcome.INFO

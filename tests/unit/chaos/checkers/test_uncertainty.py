@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from chaos.checkers.uncertainty import share_of
+from chaos.checkers.support.uncertainty import share_of
 
 ROUNDS = 300
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from chaos.checkers import witness
-from chaos.model.findings import RuleOutcome, Verdict
-from chaos.model.links import Carries, Link, Way
-from chaos.model.recording import Sample
+from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.recordings.recording import Sample
+from chaos.checkers.rules import fault_effects
+from chaos.faults.links import Direction, Link, TrafficKind
 from tests.unit.chaos.checkers.histories import (
     INFO,
     LWW,
@@ -22,7 +22,7 @@ CUT = ("n1>n2", "n2>n1")
 
 
 def _check(told: Told) -> RuleOutcome:
-    return witness.check(told.trial())
+    return fault_effects.check(told.trial())
 
 
 def _hit(kind: str, *targets: str) -> Told:
@@ -186,7 +186,11 @@ def test_of_several_faults_the_one_that_nothing_felt_is_named() -> None:
 
 @pytest.mark.parametrize(
     "target",
-    [str(Link("n1", "n2")), str(Way("n1", "n2")), str(Way("n1", "n2", Carries.REPLIES))],
+    [
+        str(Link("n1", "n2")),
+        str(Direction("n1", "n2")),
+        str(Direction("n1", "n2", TrafficKind.REPLIES)),
+    ],
 )
 def test_targets_are_known_as_links_and_ways_are_printed(target: str) -> None:
     told = _hit("cut", target)
@@ -302,13 +306,13 @@ def test_a_stamp_raised_where_the_last_write_wins_is_no_wrong_clock() -> None:
 
 def test_a_failed_probe_makes_a_trial_invalid() -> None:
     told = Told(head={"probes": (probe("stall"), probe("leak test", passed=False))})
-    outcome = witness.probes_passed(told.trial())
+    outcome = fault_effects.probes_passed(told.trial())
     assert outcome.verdict is Verdict.INVALID
     assert outcome.said == "the probe of leak test failed: leak test was looked at"
 
 
 def test_breaking_the_network_without_a_probe_makes_a_trial_invalid() -> None:
-    assert witness.probes_passed(_hit("cut", *CUT).trial()).verdict is Verdict.INVALID
-    assert witness.probes_passed(_hit("kill", "n1").trial()).verdict is Verdict.PASS
+    assert fault_effects.probes_passed(_hit("cut", *CUT).trial()).verdict is Verdict.INVALID
+    assert fault_effects.probes_passed(_hit("kill", "n1").trial()).verdict is Verdict.PASS
     told = Told(head={"probes": (probe("stall"),)})
-    assert witness.probes_passed(told.trial()).said == "1 probe passed: stall"
+    assert fault_effects.probes_passed(told.trial()).said == "1 probe passed: stall"

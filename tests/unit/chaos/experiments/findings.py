@@ -4,8 +4,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from chaos.model.findings import Findings, RuleOutcome
-from chaos.model.recording import Sample
+from chaos.checkers.findings import Findings, RuleOutcome
+from chaos.checkers.recordings.recording import Sample
 from tests.unit.chaos.checkers.histories import sample
 
 

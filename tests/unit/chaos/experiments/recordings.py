@@ -5,9 +5,17 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from chaos.model.links import split
-from chaos.model.modes import Mode
-from chaos.model.recording import Action, Operation, Outcome, Placement, Recording, Run, Trial
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import (
+    Action,
+    Operation,
+    Outcome,
+    Placement,
+    Recording,
+    Run,
+    Trial,
+)
+from chaos.faults.links import split
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
 
 
@@ -37,7 +45,7 @@ class Cut:
         primaries: of every key.
     """
 
-    mode: Mode
+    mode: ConsistencyMode
     sides: dict[str, tuple[str, ...]] = field(
         default_factory=lambda: {"A": NODES[:2], "B": NODES[2:]}
     )

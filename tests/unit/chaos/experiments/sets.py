@@ -6,18 +6,18 @@ from typing import NamedTuple
 
 import msgspec
 
-from chaos.model.modes import Mode
-from chaos.model.recording import (
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import (
     Action,
-    Fault,
     HeldValue,
     Operation,
     Outcome,
+    RecordedFault,
     ReplicaState,
     Sample,
     Trial,
 )
-from chaos.model.values import Named
+from chaos.checkers.recordings.values import TaggedValue
 from chaos.workloads.elements import payload
 from tests.unit.chaos.checkers.histories import NODES, PRIMARIES, Told, fault, placed, text_of
 
@@ -25,7 +25,7 @@ from tests.unit.chaos.checkers.histories import NODES, PRIMARIES, Told, fault, p
 class Kept(NamedTuple):
     """One set, or cart."""
 
-    mode: Mode
+    mode: ConsistencyMode
     bucket: str = "b"
     key: str = "k"
 
@@ -44,9 +44,9 @@ CLIENTS = {f"c{n}": Client("A" if n < 3 else "B", f"n{n}") for n in range(1, 6)}
 class Sets:
     """A trial that is being made up; an operation lasts 10 ms and begins when it is told to."""
 
-    modes: tuple[Mode, ...]
+    modes: tuple[ConsistencyMode, ...]
     clients: Mapping[str, Client] = field(default_factory=lambda: CLIENTS)
-    faults: tuple[Fault, ...] = (fault("cut", 10.0, 20.0, "n1->n3"),)
+    faults: tuple[RecordedFault, ...] = (fault("cut", 10.0, 20.0, "n1->n3"),)
     operations: list[Operation] = field(default_factory=list)
     states: list[ReplicaState] = field(default_factory=list)
     samples: tuple[Sample, ...] = ()
@@ -70,7 +70,9 @@ class Sets:
         outcome: Outcome = Outcome.OK,
     ) -> Operation:
         number = len(self.operations)
-        text = str(Named(key=of.key, client=by, number=number, payload=payload(items.split())))
+        text = str(
+            TaggedValue(key=of.key, client=by, number=number, payload=payload(items.split()))
+        )
         return self._add(Action.PUT, of, by, at_s, written=text, after=after, outcome=outcome)
 
     def adds(

@@ -1,11 +1,11 @@
 """What became of additions."""
 
-from chaos.experiments.additions import left, sets_of
-from chaos.model.modes import Conflicts, Mode
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.experiments.measurements.additions import left, sets_of
 from tests.unit.chaos.experiments.sets import Kept, Sets
 
-SIBLINGS = Kept(Mode(r=2, w=2, sloppy=True))
-LAST = Kept(Mode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW))
+SIBLINGS = Kept(ConsistencyMode(r=2, w=2, sloppy=True))
+LAST = Kept(ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW))
 
 
 def told() -> Sets:

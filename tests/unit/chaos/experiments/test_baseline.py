@@ -2,10 +2,10 @@
 
 import msgspec
 
-from chaos.experiments.baseline import DIRECT, MESH, Baseline
-from chaos.model.findings import Findings, Verdict
-from chaos.model.recording import Outcome, Recording, Trial
-from chaos.run.judging import AS_PREDICTED, judge
+from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.recordings.recording import Outcome, Recording, Trial
+from chaos.experiments.catalogue.baseline import DIRECT, MESH, Baseline
+from chaos.experiments.runner.judging import AS_PREDICTED, judge
 from tests.unit.chaos.checkers.histories import Told, probe
 from tests.unit.chaos.experiments.recordings import recording
 

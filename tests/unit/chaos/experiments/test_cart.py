@@ -1,9 +1,9 @@
 """E8's conclusion: what is put in stays, what is taken out may return, but not from nowhere."""
 
-from chaos.experiments.cart import EXPLAINED, KEPT, LAST, SLOPPY, STRICT, CartSplit
-from chaos.experiments.cart_returns import Return, returns
-from chaos.model.findings import Findings, Verdict
-from chaos.model.recording import Outcome
+from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.recordings.recording import Outcome
+from chaos.experiments.catalogue.cart import EXPLAINED, KEPT, LAST, SLOPPY, STRICT, CartSplit
+from chaos.experiments.measurements.cart_returns import Return, returns
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording
 from tests.unit.chaos.experiments.sets import Kept, Sets

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 import pytest
 
 from chaos.errors import SettingError
-from chaos.experiments.catalogue import ALL_CUTS, EXPERIMENTS, SETS, named
+from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, SETS, named
 from chaos.experiments.experiment import Experiment
-from chaos.model.links import CutKind
-from chaos.trial.plan import TrialPlan
+from chaos.experiments.trial.plan import TrialPlan
+from chaos.faults.links import CutKind
 from dynamo.core.ids import is_node_id
 
 each = pytest.mark.parametrize("experiment", EXPERIMENTS, ids=lambda one: one.name)

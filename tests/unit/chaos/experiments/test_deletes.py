@@ -3,11 +3,18 @@
 import msgspec
 import pytest
 
-from chaos.experiments.deletes import ONE, SLOPPY, STRICT, Deletes
-from chaos.experiments.tombstones import BURIED, FORGETS, MISSING, NEVER_SHOWN, SHOWN, WAITS
-from chaos.model.findings import Findings, Verdict
-from chaos.model.modes import Mode
-from chaos.model.recording import Operation
+from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Operation
+from chaos.experiments.catalogue.deletes import ONE, SLOPPY, STRICT, Deletes
+from chaos.experiments.measurements.tombstones import (
+    BURIED,
+    FORGETS,
+    MISSING,
+    NEVER_SHOWN,
+    SHOWN,
+    WAITS,
+)
 from chaos.workloads.scripted_deletes import LOOK
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 from tests.unit.chaos.experiments.findings import rule
@@ -17,7 +24,7 @@ from tests.unit.chaos.experiments.recordings import recording
 class Story:
     """A key is written and deleted while a primary is dead; the tombstone is forgotten at 30 s."""
 
-    def __init__(self, mode: Mode = STRICT) -> None:
+    def __init__(self, mode: ConsistencyMode = STRICT) -> None:
         self.told = Told(mode=mode)
         self.value = self.told.write("doomed", at=(1.0, 1.1))
         self.told.read(self.value, at=(3.0, 3.1), by="c2")

@@ -4,11 +4,11 @@ from collections.abc import Mapping
 
 import pytest
 
-from chaos.experiments.flapping import CALM, MODES, Flapping
-from chaos.experiments.half_split import SIDES
-from chaos.model.findings import Findings, Verdict
-from chaos.model.recording import Outcome, Recording
-from chaos.run.judging import AS_PREDICTED, judge
+from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.recordings.recording import Outcome, Recording
+from chaos.experiments.catalogue.flapping import CALM, MODES, Flapping
+from chaos.experiments.catalogue.half_split import SIDES
+from chaos.experiments.runner.judging import AS_PREDICTED, judge
 from tests.unit.chaos.checkers.histories import NODES, Told, fault
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import named, recording

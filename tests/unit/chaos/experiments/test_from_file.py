@@ -3,12 +3,12 @@
 import pytest
 from click.testing import CliRunner
 
+from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.cli import main
 from chaos.errors import SettingError
 from chaos.experiments.file_format import TEMPLATE
-from chaos.model.faults import Killed, Paused
-from chaos.model.modes import Mode
-from chaos.run.files import read_experiment
+from chaos.experiments.runner.files import read_experiment
+from chaos.faults.plans import Killed, Paused
 
 SPLIT = '"split n1,n2 n3,n4,n5"'
 
@@ -30,7 +30,9 @@ def plan_of(experiment):
 def test_new_writes_a_file_that_can_run_and_replaces_none(tmp_path):
     path = tmp_path / "mine.toml"
     assert CliRunner().invoke(main, ["new", str(path)]).exit_code == 0
-    assert Mode(r=2, w=2, sloppy=True, pr=2, pw=2) in plan_of(read_experiment(path)).modes
+    assert (
+        ConsistencyMode(r=2, w=2, sloppy=True, pr=2, pw=2) in plan_of(read_experiment(path)).modes
+    )
     path.write_text("edited")
     assert CliRunner().invoke(main, ["new", str(path)]).exit_code == 2
     assert path.read_text() == "edited"

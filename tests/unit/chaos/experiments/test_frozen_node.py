@@ -2,15 +2,15 @@
 
 import pytest
 
-from chaos.experiments.frozen_node import (
+from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.experiments.catalogue.frozen_node import (
     MODES,
     TAKEN_IN,
     FrozenNode,
     is_read_without,
     is_written_without,
 )
-from chaos.model.findings import Findings, Verdict
-from chaos.model.modes import Mode
 from tests.unit.chaos.checkers.histories import INFO, PRIMARIES, Told, fault, marks, placed
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording
@@ -88,11 +88,11 @@ def test_writes_that_are_first_seen_when_it_goes_on_came_late() -> None:
         (STRICT, "n2", True),
         (STRICT, "n4", False),
         (ALL, "n2", True),
-        (Mode(r=3, w=3, sloppy=False), "n2", False),
+        (ConsistencyMode(r=3, w=3, sloppy=False), "n2", False),
     ],
 )
 def test_a_write_needs_a_coordinator_that_moves_and_enough_others(
-    mode: Mode, node: str, written: bool
+    mode: ConsistencyMode, node: str, written: bool
 ) -> None:
     assert is_written_without(FROZEN, placed("k"), mode, node) is written
 

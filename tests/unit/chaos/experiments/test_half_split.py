@@ -2,18 +2,18 @@
 
 import pytest
 
-from chaos.experiments.half_split import MODES, SIDES, HalfSplit
-from chaos.model.findings import Verdict
-from chaos.model.modes import Mode
-from chaos.model.recording import Action
-from chaos.run.judging import AS_PREDICTED, judge
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action
+from chaos.experiments.catalogue.half_split import MODES, SIDES, HalfSplit
+from chaos.experiments.runner.judging import AS_PREDICTED, judge
 from tests.unit.chaos.experiments.recordings import Cut, recording
 
 STRICT, SLOPPY = MODES[:2]
 AT_S = [12.0 + 0.1 * i for i in range(70)]
 
 
-def cut(mode: Mode, *, a_percent: int, b_percent: int) -> Cut:
+def cut(mode: ConsistencyMode, *, a_percent: int, b_percent: int) -> Cut:
     """Keys with two primaries on side A; so many percent of each side's reads are answered."""
     made = Cut(mode=mode, sides=SIDES)
     for side, percent in (("A", a_percent), ("B", b_percent)):
@@ -30,7 +30,7 @@ def verdict_on_predictions(made: Cut) -> tuple[Verdict, str]:
 
 
 @pytest.mark.parametrize(("mode", "b_percent"), [(STRICT, 0), (SLOPPY, 100)])
-def test_what_the_ring_foretells_passes(mode: Mode, b_percent: int) -> None:
+def test_what_the_ring_foretells_passes(mode: ConsistencyMode, b_percent: int) -> None:
     verdict, said = verdict_on_predictions(cut(mode, a_percent=100, b_percent=b_percent))
     assert (verdict, said) == (
         Verdict.PASS,

@@ -1,8 +1,8 @@
 """What is concluded of a heal under load: whether clients were served, and recovery ended."""
 
-from chaos.experiments.heal_storm import DRAINED, SERVED, SIDES, SLOPPY, HealStorm
-from chaos.model.findings import Findings, Verdict
-from chaos.model.recording import Outcome
+from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.recordings.recording import Outcome
+from chaos.experiments.catalogue.heal_storm import DRAINED, SERVED, SIDES, SLOPPY, HealStorm
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

@@ -1,6 +1,7 @@
 """What is concluded of hints: that they survived, went out, and did it alone."""
 
-from chaos.experiments.hinted_handoff import (
+from chaos.checkers.findings import Findings, Measurement, Verdict
+from chaos.experiments.catalogue.hinted_handoff import (
     ALONE,
     AT_ONCE,
     LEFT,
@@ -8,7 +9,6 @@ from chaos.experiments.hinted_handoff import (
     SURVIVE,
     HintedHandoff,
 )
-from chaos.model.findings import Figure, Findings, Verdict
 from tests.unit.chaos.checkers.histories import HINTS, PRIMARIES, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording
@@ -53,7 +53,7 @@ def concluded(
     return HintedHandoff().conclude(recording(told.trial()))
 
 
-def held(findings: Findings) -> Figure:
+def held(findings: Findings) -> Measurement:
     return next(figure for figure in findings.figures if figure.predicted is not None)
 
 

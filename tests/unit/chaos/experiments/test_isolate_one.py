@@ -1,11 +1,11 @@
 """What is concluded where one node is alone: what it can answer, and that the others go on."""
 
-from chaos.checkers import overlap
-from chaos.experiments.half_split import MODES
-from chaos.experiments.isolate_one import SIDES, IsolateOne
-from chaos.model.findings import Judgement, Verdict
-from chaos.model.recording import Action
-from chaos.run.judging import AS_PREDICTED, judge
+from chaos.checkers.findings import Judgement, Verdict
+from chaos.checkers.recordings.recording import Action
+from chaos.checkers.rules import quorum_intersection
+from chaos.experiments.catalogue.half_split import MODES
+from chaos.experiments.catalogue.isolate_one import SIDES, IsolateOne
+from chaos.experiments.runner.judging import AS_PREDICTED, judge
 from tests.unit.chaos.experiments.recordings import Cut, recording
 
 STRICT = MODES[0]
@@ -28,7 +28,7 @@ def outcome(judgement: Judgement, rule: str) -> tuple[Verdict, str]:
 def test_who_is_alone_has_no_quorum_and_the_others_have_theirs() -> None:
     judgement = judged()
     assert outcome(judgement, AS_PREDICTED)[0] is Verdict.PASS
-    assert outcome(judgement, overlap.RULE)[0] is Verdict.PASS
+    assert outcome(judgement, quorum_intersection.RULE)[0] is Verdict.PASS
 
 
 def test_a_quorum_of_one_that_is_called_two_fails() -> None:

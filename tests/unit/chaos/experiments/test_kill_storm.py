@@ -3,15 +3,15 @@
 import msgspec
 import pytest
 
-from chaos.experiments.kill_storm import RECOVERS, RECOVERS_S_MAX, STRICT, KillStorm
-from chaos.model.findings import Findings, Verdict
-from chaos.model.recording import Fault
+from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.recordings.recording import RecordedFault
+from chaos.experiments.catalogue.kill_storm import RECOVERS, RECOVERS_S_MAX, STRICT, KillStorm
 from tests.unit.chaos.checkers.histories import FAIL, NODES, OK, Told, fault, marks
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording
 
 
-def kill(node: str, from_s: float, until_s: float, *, back_after_s: float = 1.0) -> Fault:
+def kill(node: str, from_s: float, until_s: float, *, back_after_s: float = 1.0) -> RecordedFault:
     known = fault("kill", from_s, until_s, node)
     assert known.ended is not None
     ended = msgspec.structs.replace(known.ended, until_s=until_s + back_after_s)

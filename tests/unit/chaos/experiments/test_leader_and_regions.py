@@ -4,14 +4,21 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from chaos.checkers import logins
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.recording import (
+    Action,
+    Operation,
+    Outcome,
+    StoreKind,
+    Trial,
+    TrialHead,
+)
+from chaos.checkers.rules import web_sessions
 from chaos.cli import main
-from chaos.experiments.leader import Leader, cost_of
-from chaos.experiments.regions import LAG, none_fails, within_the_lag
-from chaos.model.findings import Verdict
-from chaos.model.recording import Action, Operation, Outcome, StoreKind, Trial, TrialHead
+from chaos.experiments.catalogue.leader import Leader, cost_of
+from chaos.experiments.catalogue.regions import LAG, none_fails, within_the_lag
+from chaos.experiments.runner.judging import notes
 from chaos.report.charts.costs import costs
-from chaos.run.judging import notes
 from chaos.workloads.redis_clients import REDIS
 from tests.unit.chaos.checkers.histories import fault, marks
 from tests.unit.chaos.experiments.recordings import recording
@@ -130,7 +137,7 @@ def test_without_a_server_the_comparison_says_how_to_get_one(monkeypatch, tmp_pa
 )
 def test_a_session_stays_until_its_logout_and_no_longer(there, gone, verdict):
     done = asked(SET, "a", 1), asked(SET, "b", 2), asked(DEL, "b", 3)
-    assert logins.check(trial("cut", *done, there=there, gone=gone)).verdict is verdict
+    assert web_sessions.check(trial("cut", *done, there=there, gone=gone)).verdict is verdict
 
 
 @pytest.mark.parametrize(
@@ -138,7 +145,7 @@ def test_a_session_stays_until_its_logout_and_no_longer(there, gone, verdict):
 )
 def test_a_logout_without_effect_excuses_no_lost_session(logout, verdict):
     done = asked(SET, "a", 1), asked(DEL, "a", 2, outcome=logout)
-    assert logins.check(trial("cut", *done, gone="a")).verdict is verdict
+    assert web_sessions.check(trial("cut", *done, gone="a")).verdict is verdict
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """What is concluded of anti-entropy: what moved, what was sent, and against what."""
 
-from chaos.experiments.lost_disk import (
+from chaos.checkers.findings import Findings, Verdict
+from chaos.experiments.catalogue.lost_disk import (
     ALONE,
     LITTLE,
     PROPORTIONAL,
@@ -8,7 +9,6 @@ from chaos.experiments.lost_disk import (
     VALUE_BYTES,
     LostDisk,
 )
-from chaos.model.findings import Findings, Verdict
 from tests.unit.chaos.checkers.histories import PRIMARIES, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

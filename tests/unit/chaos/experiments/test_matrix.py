@@ -3,7 +3,11 @@
 import msgspec
 import pytest
 
-from chaos.experiments.matrix import (
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Action, HeldValue, Operation, Outcome, Trial
+from chaos.checkers.recordings.values import TaggedValue
+from chaos.experiments.catalogue.matrix import (
     HARDSHIPS,
     MODES,
     NO_FAULT,
@@ -13,22 +17,18 @@ from chaos.experiments.matrix import (
     costs,
     nothing_lost,
 )
-from chaos.model.findings import Verdict
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Action, HeldValue, Operation, Outcome, Trial
-from chaos.model.values import Named
 from chaos.workloads.redis_clients import LINEARIZABLE
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault, marks
 from tests.unit.chaos.experiments.recordings import recording
 
-SLOPPY = Mode(r=1, w=1, sloppy=True)
+SLOPPY = ConsistencyMode(r=1, w=1, sloppy=True)
 
 
 def element(number: int, *elements: str) -> str:
-    return str(Named(key="k", client="c1", number=number, payload=",".join(elements)))
+    return str(TaggedValue(key="k", client="c1", number=number, payload=",".join(elements)))
 
 
-def sets(*left: str, mode: Mode = SIBLINGS) -> Trial:
+def sets(*left: str, mode: ConsistencyMode = SIBLINGS) -> Trial:
     """Two additions to a set that did not know of each other; what is left in the end."""
     told = Told(mode=mode)
     for number, name in ((1, "x"), (2, "y")):
@@ -76,7 +76,9 @@ def test_where_nothing_was_added_nothing_is_proved() -> None:
         (SIBLINGS, (element(1, "x"), element(2, "y")), 0),
     ],
 )
-def test_lost_additions_are_counted(mode: Mode, left: tuple[str, ...], lost: int) -> None:
+def test_lost_additions_are_counted(
+    mode: ConsistencyMode, left: tuple[str, ...], lost: int
+) -> None:
     trial = sets(*left, mode=mode)
     asked = of_workload(sets(*left, mode=mode), REGISTERS).operations[:1]
     both = msgspec.structs.replace(trial, operations=(*trial.operations, renumbered(asked[0], 4)))
@@ -88,7 +90,7 @@ def renumbered(operation: Operation, index: int) -> Operation:
     return msgspec.structs.replace(operation, index=index)
 
 
-def registers(mode: Mode, *, stale: bool) -> Trial:
+def registers(mode: ConsistencyMode, *, stale: bool) -> Trial:
     """Reads and writes while a cut is known, half of them unanswered."""
     told = Told(
         mode=mode,

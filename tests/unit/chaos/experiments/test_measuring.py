@@ -3,7 +3,12 @@
 import msgspec
 import pytest
 
-from chaos.experiments.measuring import (
+from chaos.checkers.findings import Availability, RuleOutcome, Verdict
+from chaos.checkers.predictions.availability import all_but
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Outcome, Trial
+from chaos.checkers.support.arrivals import OVERFULL
+from chaos.experiments.measurements.availability import (
     TAIL_S,
     asked_everywhere,
     availability,
@@ -11,17 +16,12 @@ from chaos.experiments.measuring import (
     percent_ok,
     quantile_ms,
 )
-from chaos.model.arrivals import OVERFULL
-from chaos.model.findings import Availability, RuleOutcome, Verdict
-from chaos.model.modes import Mode
-from chaos.model.recording import Action, Outcome, Trial
-from chaos.predictions.availability import all_but
 from tests.unit.chaos.checkers.histories import Told
 from tests.unit.chaos.experiments.recordings import Cut
 
 GET, PUT, DELETE = Action.GET, Action.PUT, Action.DELETE
-STRICT = Mode(r=2, w=2, sloppy=False)
-SLOPPY = Mode(r=2, w=2, sloppy=True)
+STRICT = ConsistencyMode(r=2, w=2, sloppy=False)
+SLOPPY = ConsistencyMode(r=2, w=2, sloppy=True)
 
 KNOWN = [12.0 + 0.5 * i for i in range(10)]
 

@@ -3,17 +3,17 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.experiments.moves import all_answered, by_phase, phases, what_clients_saw
-from chaos.model.findings import Verdict
-from chaos.model.modes import Mode
-from chaos.model.recording import Action, Edge, ReplicaState
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action, ReplicaState, TimeBounds
+from chaos.experiments.measurements.moves import all_answered, by_phase, phases, what_clients_saw
 from tests.unit.chaos.checkers.histories import marks
 from tests.unit.chaos.experiments.recordings import Cut
 
 
 def trial(*, fails_at_s=11.0, has_moved=True, digest="1"):
     """Cut from 10 to 20 s; the move lasts from 13 to 25 s."""
-    cut = Cut(mode=Mode(r=2, w=2, sloppy=False))
+    cut = Cut(mode=ConsistencyMode(r=2, w=2, sloppy=False))
     cut.asks("A", Action.GET, [5.0, 11.5, 15.0, 22.0, 26.0])
     cut.asks("A", Action.GET, [fails_at_s], answered=False)
     made = cut.trial()
@@ -31,15 +31,18 @@ def test_requests_are_counted_by_phase():
 
 def test_a_phase_begins_when_the_lab_begins_to_make_its_fault():
     made = trial()
-    slow = replace(made.head.faults[0], began=Edge(from_s=9.0, until_s=10.0))
+    slow = replace(made.head.faults[0], began=TimeBounds(from_s=9.0, until_s=10.0))
     assert phases(replace(made, head=replace(made.head, faults=(slow,))))["before"].until_s == 9.0
 
 
 def test_the_summary_counts_the_same_requests_as_the_phase_of_the_fault():
-    cut = Cut(mode=Mode(r=2, w=2, sloppy=False))
+    cut = Cut(mode=ConsistencyMode(r=2, w=2, sloppy=False))
     cut.asks("A", Action.GET, [5.0, 9.5, 15.0, 20.5, 26.0])
     made = cut.trial()
-    edges = {"began": Edge(from_s=9.0, until_s=10.0), "ended": Edge(from_s=20.0, until_s=21.0)}
+    edges = {
+        "began": TimeBounds(from_s=9.0, until_s=10.0),
+        "ended": TimeBounds(from_s=20.0, until_s=21.0),
+    }
     slow = replace(made.head.faults[0], **edges)
     findings = by_phase([replace(made, head=replace(made.head, faults=(slow,)))])
     [row] = [row for row in findings.tables[0].rows if row[0] == "fault"]

@@ -2,8 +2,14 @@
 
 import pytest
 
-from chaos.experiments.no_global_majority import BRIDGE, RING, SHAPES, STEADY, NoGlobalMajority
-from chaos.model.findings import Findings, Verdict
+from chaos.checkers.findings import Findings, Verdict
+from chaos.experiments.catalogue.no_global_majority import (
+    BRIDGE,
+    RING,
+    SHAPES,
+    STEADY,
+    NoGlobalMajority,
+)
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import named, recording

@@ -1,9 +1,9 @@
 """What is concluded where one node is not heard: what became of writes nobody heard of again."""
 
-from chaos.experiments.one_way import ALL, REPLIES, REQUESTS, OneWay, done_once
-from chaos.model.findings import Findings, Verdict
-from chaos.model.recording import HeldValue, Outcome, Trial
-from chaos.run.judging import AS_PREDICTED, judge
+from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.recordings.recording import HeldValue, Outcome, Trial
+from chaos.experiments.catalogue.one_way import ALL, REPLIES, REQUESTS, OneWay, done_once
+from chaos.experiments.runner.judging import AS_PREDICTED, judge
 from tests.unit.chaos.checkers.histories import INFO, Told, fault, marks
 from tests.unit.chaos.experiments.recordings import named, recording
 

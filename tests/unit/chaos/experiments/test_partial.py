@@ -1,7 +1,7 @@
 """What is concluded where two nodes do not hear each other: did others bring them together?"""
 
-from chaos.experiments.partial import EQUAL, MODES, RELAYED, Partial
-from chaos.model.findings import Findings, Verdict
+from chaos.checkers.findings import Findings, Verdict
+from chaos.experiments.catalogue.partial import EQUAL, MODES, RELAYED, Partial
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

@@ -2,19 +2,19 @@
 
 import pytest
 
-from chaos.experiments.partitions import (
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action
+from chaos.experiments.measurements.partitions import (
     by_coordinator,
     changes_a_minute,
     stale_table,
     until_known,
 )
-from chaos.model.modes import Mode
-from chaos.model.recording import Action
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked
 from tests.unit.chaos.experiments.recordings import Cut
 
-STRICT = Mode(r=2, w=2, sloppy=False)
+STRICT = ConsistencyMode(r=2, w=2, sloppy=False)
 
 
 def test_what_a_node_answered_stands_beside_what_it_could() -> None:

@@ -6,18 +6,26 @@ from itertools import permutations
 import numpy as np
 import pytest
 
-from chaos.experiments.delays import Delays
-from chaos.experiments.pbs import PREDICTED, READERS, TRACED, Pbs
-from chaos.model.findings import Findings, RuleOutcome, Verdict
-from chaos.model.modes import Mode
-from chaos.model.recording import Action, Operation, Outcome, Placement, Recording, Trial, TrialHead
-from chaos.trial.plan import NODES
+from chaos.checkers.findings import Findings, RuleOutcome, Verdict
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import (
+    Action,
+    Operation,
+    Outcome,
+    Placement,
+    Recording,
+    Trial,
+    TrialHead,
+)
+from chaos.experiments.catalogue.pbs import PREDICTED, READERS, TRACED, Pbs
+from chaos.experiments.measurements.delays import Delays
+from chaos.experiments.trial.plan import NODES
 from chaos.workloads.timed_reads import lag_note
 from tests.unit.chaos.checkers.histories import fault
 from tests.unit.chaos.experiments.recordings import recording
 
-ONE = Mode(r=1, w=1, sloppy=False)
-QUORUM = Mode(r=2, w=2, sloppy=False)
+ONE = ConsistencyMode(r=1, w=1, sloppy=False)
+QUORUM = ConsistencyMode(r=2, w=2, sloppy=False)
 
 DELAYED_S = 10.0
 BACK_S = 0.001
@@ -62,7 +70,7 @@ class Network:
             for action in (Action.GET, Action.PUT):
                 self.traced(action, a, DELAYED_S + 1, {a: 0.0, b: late_s})
 
-    def look(self, mode: Mode, number: int, *, shown: bool | None = None) -> None:
+    def look(self, mode: ConsistencyMode, number: int, *, shown: bool | None = None) -> None:
         """A write by the first primary, and a read by the second, at each of the times.
 
         Args:
@@ -87,7 +95,7 @@ class Network:
     def _add(
         self,
         action: Action,
-        mode: Mode,
+        mode: ConsistencyMode,
         node: str,
         key: str,
         at_s: float,

@@ -4,9 +4,11 @@ from collections.abc import Iterable
 
 import pytest
 
-from chaos.checkers.linearizability import Unknown
-from chaos.experiments import quorum_is_not_atomic
-from chaos.experiments.quorum_is_not_atomic import (
+from chaos.checkers.findings import Findings, RuleOutcome, Verdict
+from chaos.checkers.linearizability.history_check import Unknown
+from chaos.checkers.recordings.recording import Operation
+from chaos.experiments.catalogue import quorum_is_not_atomic
+from chaos.experiments.catalogue.quorum_is_not_atomic import (
     ALL,
     DECIDED,
     FOUND,
@@ -14,8 +16,6 @@ from chaos.experiments.quorum_is_not_atomic import (
     QUORUM,
     QuorumIsNotAtomic,
 )
-from chaos.model.findings import Findings, RuleOutcome, Verdict
-from chaos.model.recording import Operation
 from tests.unit.chaos.checkers.histories import Told, fault
 from tests.unit.chaos.experiments.recordings import recording
 

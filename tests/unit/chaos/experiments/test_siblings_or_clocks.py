@@ -1,8 +1,14 @@
 """E6's conclusion: siblings may lose nothing, and the last write has to lose something."""
 
-from chaos.experiments.siblings_or_clocks import KEPT, LOST, VARIANTS, SiblingsOrClocks, Variant
-from chaos.model.findings import Findings, Verdict
-from chaos.model.modes import Conflicts
+from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.experiments.catalogue.siblings_or_clocks import (
+    KEPT,
+    LOST,
+    VARIANTS,
+    SiblingsOrClocks,
+    Variant,
+)
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording
 from tests.unit.chaos.experiments.sets import Kept, Sets

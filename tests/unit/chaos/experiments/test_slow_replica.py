@@ -2,9 +2,17 @@
 
 from itertools import product
 
-from chaos.experiments.slow_replica import ALIVE, ALL, GOES_ON, ONE, TWO, WAITS, SlowReplica
-from chaos.model.findings import Findings, Verdict
-from chaos.model.recording import Action, Placement
+from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.recordings.recording import Action, Placement
+from chaos.experiments.catalogue.slow_replica import (
+    ALIVE,
+    ALL,
+    GOES_ON,
+    ONE,
+    TWO,
+    WAITS,
+    SlowReplica,
+)
 from tests.unit.chaos.checkers.histories import PRIMARIES, Told, fault, marks, placed
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

@@ -2,13 +2,13 @@
 
 import pytest
 
-from chaos.experiments.catalogue import named
-from chaos.experiments.soak import RECOVERED, Soak, recovered
-from chaos.experiments.swarm import ROUND_S
-from chaos.model.faults import Cut
-from chaos.model.findings import Verdict
-from chaos.model.links import CutKind
-from chaos.model.recording import Outcome, Trial
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.recording import Outcome, Trial
+from chaos.experiments.catalogue.index import named
+from chaos.experiments.catalogue.soak import RECOVERED, Soak, recovered
+from chaos.experiments.catalogue.soak_plan import ROUND_S
+from chaos.faults.links import CutKind
+from chaos.faults.plans import Cut
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 from tests.unit.chaos.experiments.recordings import recording
 

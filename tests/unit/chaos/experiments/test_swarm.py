@@ -7,7 +7,8 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.experiments.swarm import (
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.experiments.catalogue.soak_plan import (
     FEATURES,
     ROUND_S,
     SPARE,
@@ -15,7 +16,9 @@ from chaos.experiments.swarm import (
     Round,
     draw,
 )
-from chaos.model.faults import (
+from chaos.experiments.trial.plan import NODES
+from chaos.faults.links import CutKind, Link, cut
+from chaos.faults.plans import (
     ClockOff,
     Cut,
     DiskFull,
@@ -27,10 +30,7 @@ from chaos.model.faults import (
     Paused,
     Scheduled,
 )
-from chaos.model.links import CutKind, Link, cut
-from chaos.model.modes import Conflicts
-from chaos.trial.plan import NODES
-from chaos.workloads.once import Once
+from chaos.workloads.write_once import Once
 from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
 

@@ -6,8 +6,9 @@ from random import Random
 import msgspec
 import pytest
 
-from chaos.access.clients import NEVER_RETURNED
-from chaos.experiments.torn_streams import (
+from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.recordings.recording import Operation, Outcome
+from chaos.experiments.catalogue.torn_streams import (
     AFTERWARDS,
     BEFORE,
     CLASSIFIED,
@@ -19,9 +20,8 @@ from chaos.experiments.torn_streams import (
     kind_of,
     turns,
 )
-from chaos.model.findings import Findings, Verdict
-from chaos.model.links import Link
-from chaos.model.recording import Operation, Outcome
+from chaos.faults.links import Link
+from chaos.workloads.clients.lab_client import NEVER_RETURNED
 from tests.unit.chaos.checkers.histories import FAIL, INFO, NODES, OK, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

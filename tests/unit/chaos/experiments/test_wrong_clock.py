@@ -1,6 +1,7 @@
 """E9's conclusion: of two writes the later should win, and siblings should not care."""
 
-from chaos.experiments.wrong_clock import (
+from chaos.checkers.findings import Findings, Verdict
+from chaos.experiments.catalogue.wrong_clock import (
     FAR,
     KEPT,
     LAST,
@@ -12,7 +13,6 @@ from chaos.experiments.wrong_clock import (
     TRUSTED,
     WrongClock,
 )
-from chaos.model.findings import Findings, Verdict
 from tests.unit.chaos.checkers.histories import fault, marks, sample
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from chaos.checkers import linearizability
+from chaos.checkers.findings import RuleOutcome, Verdict
 from chaos.checkers.history import orders
 from chaos.checkers.history.judging import LEVELS, Judged, Rule, decide, judge
 from chaos.checkers.history.reading import read_history
-from chaos.model.findings import RuleOutcome, Verdict
+from chaos.checkers.linearizability import history_check
 
 PASS, FAIL, OPEN = Verdict.PASS, Verdict.FAIL, Verdict.INVALID
 
@@ -125,7 +125,7 @@ def test_the_proof_that_a_key_is_not_linearizable_names_its_lines() -> None:
 
 
 def test_a_search_that_is_given_up_decides_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(orders, "check", lambda operations: linearizability.Unknown(steps=1))
+    monkeypatch.setattr(orders, "check", lambda operations: history_check.Unknown(steps=1))
     found = judged(OLD, NEW, shows("new"))
     assert decide(found, "linearizable") is OPEN
     assert decide(found, "regular") is PASS

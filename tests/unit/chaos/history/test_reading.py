@@ -7,8 +7,8 @@ import pytest
 
 from chaos.checkers.history import entries, reading
 from chaos.checkers.history.reading import read_history
+from chaos.checkers.recordings.recording import Operation, Outcome
 from chaos.errors import RecordingError
-from chaos.model.recording import Operation, Outcome
 
 WRITE = {
     "client": "a",

@@ -5,9 +5,9 @@ import json
 from hypothesis import given
 from hypothesis import strategies as st
 
+from chaos.checkers.findings import Verdict
 from chaos.checkers.history.judging import LEVELS, Rule, judge
 from chaos.checkers.history.reading import read_history
-from chaos.model.findings import Verdict
 from tests.unit.chaos.history.stores import Lagging, Line, Register, Siblings, Step, log, steps
 
 

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
+from chaos.clusters.real.power_cut import library, roll_back, watched
 from chaos.errors import PowerError
-from chaos.power_cut.unsynced import library, roll_back, watched
 
 pytestmark = [pytest.mark.linux, pytest.mark.slow]  # LD_PRELOAD, and a C compiler
 

@@ -9,7 +9,7 @@ import lmdb
 import pytest
 from lmdb.verify import verify
 
-from chaos.power_cut.unsynced import roll_back, watched
+from chaos.clusters.real.power_cut import roll_back, watched
 
 pytestmark = [pytest.mark.linux, pytest.mark.slow]  # LD_PRELOAD, and a C compiler
 

@@ -2,10 +2,7 @@
 
 import pytest
 
-from chaos.model.links import CutKind, Way, one_way, replies_only, requests_only
-from chaos.model.modes import Mode
-from chaos.model.recording import Placement
-from chaos.predictions.availability import (
+from chaos.checkers.predictions.availability import (
     READ,
     WRITE,
     Asked,
@@ -17,6 +14,9 @@ from chaos.predictions.availability import (
     reached,
     without,
 )
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Placement
+from chaos.faults.links import CutKind, Direction, one_way, replies_only, requests_only
 from tests.unit.chaos.checkers.by_hand import ByHand
 from tests.unit.chaos.checkers.histories import NODES, Told, fault
 
@@ -46,7 +46,7 @@ def _even_ring(nodes: int, n: int) -> list[Placement]:
     ]
 
 
-def _percents(nodes: int, n: int, first: int, mode: Mode, action: str) -> list[int]:
+def _percents(nodes: int, n: int, first: int, mode: ConsistencyMode, action: str) -> list[int]:
     """For a side of the first so many nodes, and for the side of the others."""
     ring = _even_ring(nodes, n)
     names = [f"n{number}" for number in range(1, nodes + 1)]
@@ -74,23 +74,26 @@ def test_an_even_ring_in_two_halves_answers_what_it_must(
     nodes: int, n: int, first: int, strict: list[list[int]], sloppy_two: list[int], action: str
 ) -> None:
     for needed, expected in enumerate(strict, start=1):
-        mode = Mode(r=needed, w=needed, sloppy=False, n=n)
+        mode = ConsistencyMode(r=needed, w=needed, sloppy=False, n=n)
         assert _percents(nodes, n, first, mode, action) == expected
-    assert _percents(nodes, n, first, Mode(r=2, w=2, sloppy=True, n=n), action) == sloppy_two
+    assert (
+        _percents(nodes, n, first, ConsistencyMode(r=2, w=2, sloppy=True, n=n), action)
+        == sloppy_two
+    )
 
 
 PRIMARY = Placement(bucket="b", key="k", primaries=("n1", "n2", "n3"), stand_ins=("n4", "n5"))
-STRICT, SLOPPY = Mode(r=2, w=2, sloppy=False), Mode(r=2, w=2, sloppy=True)
+STRICT, SLOPPY = ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=2, sloppy=True)
 
 
-def _answers(mode: Mode, action: str, reaches: Reaches) -> str:
+def _answers(mode: ConsistencyMode, action: str, reaches: Reaches) -> str:
     """The nodes that answer a request for the object."""
     nodes = (*PRIMARY.primaries, *PRIMARY.stand_ins)
     return " ".join(node for node in nodes if is_answered(PRIMARY, mode, action, node, reaches))
 
 
 def test_a_quorum_of_three_needs_three_nodes_however_sloppy() -> None:
-    mode = Mode(r=3, w=3, sloppy=True)
+    mode = ConsistencyMode(r=3, w=3, sloppy=True)
     reaches = within(("n1", "n2"), ("n3", "n4", "n5"))
     assert _answers(mode, WRITE, reaches) == "n3 n4 n5"
     assert _answers(mode, READ, reaches) == "n3 n4 n5"
@@ -101,11 +104,11 @@ def test_stand_ins_alone_meet_a_sloppy_quorum_and_no_strict_one() -> None:
     assert _answers(SLOPPY, WRITE, reaches) == "n1 n2 n3 n4 n5"
     assert _answers(SLOPPY, READ, reaches) == "n1 n2 n3 n4 n5"
     assert _answers(STRICT, WRITE, reaches) == "n1 n2 n3"
-    assert _answers(Mode(r=1, w=1, sloppy=False), READ, reaches) == "n1 n2 n3"
+    assert _answers(ConsistencyMode(r=1, w=1, sloppy=False), READ, reaches) == "n1 n2 n3"
 
 
 def test_no_more_nodes_are_asked_than_there_are_replicas() -> None:
-    mode = Mode(r=3, w=3, sloppy=True, n=2)
+    mode = ConsistencyMode(r=3, w=3, sloppy=True, n=2)
     primary = Placement(bucket="b", key="k", primaries=("n1", "n2"), stand_ins=("n3", "n4"))
     assert not is_answered(primary, mode, WRITE, "n1", without(()))
     assert not is_answered(primary, mode, READ, "n1", without(()))
@@ -151,7 +154,7 @@ def test_objects_weigh_as_often_as_they_were_asked_for() -> None:
 # Who reaches whom follows from what was broken
 
 
-def apart(kind: CutKind, ways: frozenset[Way], **down: str) -> set[tuple[str, str]]:
+def apart(kind: CutKind, ways: frozenset[Direction], **down: str) -> set[tuple[str, str]]:
     """Who does not reach whom, of all nodes."""
     faults = [fault("cut", 10.0, 20.0, *map(str, ways))]
     faults += [fault(what, 10.0, 20.0, node) for what, node in down.items()]

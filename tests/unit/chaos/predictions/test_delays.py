@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from chaos.predictions.delays import median_ms, percent_within
+from chaos.checkers.predictions.delays import median_ms, percent_within
 
 
 def lateness_ms(rate_hz: float, chunks: int = 20_000) -> list[float]:

@@ -6,7 +6,7 @@ from math import exp, sqrt
 import numpy as np
 import pytest
 
-from chaos.predictions.staleness import (
+from chaos.checkers.predictions.staleness import (
     NO_TIME,
     Reading,
     Seconds,

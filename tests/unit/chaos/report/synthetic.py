@@ -3,45 +3,45 @@
 import random
 from collections.abc import Sequence
 
-from chaos.model.findings import (
+from chaos.checkers.findings import (
     Availability,
     CapDot,
-    Figure,
     Findings,
     Judgement,
     Lanes,
+    Measurement,
     RuleOutcome,
     StalenessCurve,
     StalenessPoint,
     Table,
     Verdict,
 )
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import (
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import (
     Action,
-    Edge,
-    Fault,
-    Mark,
     Operation,
     Outcome,
     Probe,
+    RecordedFault,
     Recording,
     Run,
     Sample,
+    TimeBounds,
     Trial,
+    TrialEvent,
     TrialHead,
 )
-from chaos.model.values import Named
+from chaos.checkers.recordings.values import TaggedValue
 from chaos.report.notes import Notes
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 SIDES = {"A": ("n1", "n2"), "B": ("n3", "n4", "n5")}
 MODES = (
-    Mode(r=2, w=2, sloppy=False),
-    Mode(r=2, w=2, sloppy=True),
-    Mode(r=1, w=1, sloppy=False),
-    Mode(r=1, w=1, sloppy=True),
-    Mode(r=1, w=3, sloppy=False),
+    ConsistencyMode(r=2, w=2, sloppy=False),
+    ConsistencyMode(r=2, w=2, sloppy=True),
+    ConsistencyMode(r=1, w=1, sloppy=False),
+    ConsistencyMode(r=1, w=1, sloppy=True),
+    ConsistencyMode(r=1, w=3, sloppy=False),
 )
 CUT_S, HEALED_S, SETTLED_S, END_S = 4.0, 12.0, 5.1, 20.0
 
@@ -82,18 +82,18 @@ def trial_of(name: str, rng: random.Random, rate: float) -> Trial:
         cut=name,
         sides=SIDES,
         marks=(
-            Mark(name="broken", at_s=CUT_S),
-            Mark(name="settled", at_s=SETTLED_S),
-            Mark(name="healed", at_s=HEALED_S),
-            Mark(name="converged", at_s=HEALED_S + 2.2),
+            TrialEvent(name="broken", at_s=CUT_S),
+            TrialEvent(name="settled", at_s=SETTLED_S),
+            TrialEvent(name="healed", at_s=HEALED_S),
+            TrialEvent(name="converged", at_s=HEALED_S + 2.2),
         ),
         faults=(
-            Fault(
+            RecordedFault(
                 kind="cut",
                 said=f"n1 n2 | n3 n4 n5, {name}",
                 targets=tuple(f"{a}->{b}" for a in NODES for b in NODES if _apart(a, b)),
-                began=Edge(from_s=CUT_S, until_s=CUT_S + 0.02),
-                ended=Edge(from_s=HEALED_S - 0.01, until_s=HEALED_S),
+                began=TimeBounds(from_s=CUT_S, until_s=CUT_S + 0.02),
+                ended=TimeBounds(from_s=HEALED_S - 0.01, until_s=HEALED_S),
             ),
         ),
         probes=(Probe(name="leak", passed=True, said="all links cut: no node heard another"),),
@@ -124,7 +124,7 @@ def _operation(rng: random.Random, index: int, at_s: float, mode: str, side: str
     client, key = f"c{side.lower()}{rng.randrange(3)}", f"k{rng.randrange(200)}"
     outcome, latency_s = _came_of_it(rng, at_s, mode, side)
     siblings = 1 + (rng.random() < 0.06) if CUT_S < at_s < HEALED_S + 2 else 1
-    shown = tuple(str(Named(key, client, index + n)) for n in range(siblings))
+    shown = tuple(str(TaggedValue(key, client, index + n)) for n in range(siblings))
     return Operation(
         index=index,
         workload="registers",
@@ -141,7 +141,7 @@ def _operation(rng: random.Random, index: int, at_s: float, mode: str, side: str
         outcome=outcome,
         status=200 if outcome is Outcome.OK else 503,
         error=None if outcome is Outcome.OK else "2 replicas needed, 1 reached",
-        written=str(Named(key, client, index)) if action is Action.PUT else None,
+        written=str(TaggedValue(key, client, index)) if action is Action.PUT else None,
         based_on=index - 4 if action is Action.PUT and index % 3 and index > 4 else None,
         shown=shown if action is Action.GET and outcome is Outcome.OK else None,
     )
@@ -217,22 +217,22 @@ def _findings(trials: Sequence[str], verdict: Verdict) -> Findings:
         " 0 of 2,911 acknowledged writes were lost, and replicas were alike after 2.2 s.",
         rules=tuple(rule for trial in trials for rule in _rules(trial, verdict)),
         figures=(
-            Figure(label="replicas alike after", measured=2.2, unit="s", predicted=None),
-            Figure(
+            Measurement(label="replicas alike after", measured=2.2, unit="s", predicted=None),
+            Measurement(
                 label="p99 before the nodes knew",
                 measured=1012.0,
                 unit="ms",
                 predicted=1000.0,
                 tolerance=50.0,
             ),
-            Figure(
+            Measurement(
                 label="reconnects a second",
                 measured=31.0,
                 predicted=20.0,
                 tolerance=5.0,
                 trial=trials[-1],
             ),
-            Figure(label="stored hints", measured=412, trial=trials[0]),
+            Measurement(label="stored hints", measured=412, trial=trials[0]),
         ),
         availability=tuple(
             Availability(
@@ -326,8 +326,8 @@ def _lanes(trial: str) -> Lanes:
 
 def cap_dots(rng: random.Random) -> tuple[CapDot, ...]:
     names = [mode.name for mode in MODES]
-    names += [Mode(r=1, w=1, sloppy=True, conflicts=Conflicts.LWW).name]
-    names += [Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW).name]
+    names += [ConsistencyMode(r=1, w=1, sloppy=True, conflicts=Conflicts.LWW).name]
+    names += [ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW).name]
     dots = []
     for name in names:
         dots.append(

@@ -10,8 +10,8 @@ from matplotlib.lines import Line2D
 from matplotlib.text import Text
 from matplotlib.transforms import Bbox
 
-from chaos.model.findings import CapDot, Lanes, StalenessPoint
-from chaos.model.recording import Edge, Fault, Mark, Trial
+from chaos.checkers.findings import CapDot, Lanes, StalenessPoint
+from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial, TrialEvent
 from chaos.report.charts.availability import availability
 from chaos.report.charts.cap_map import cap_map
 from chaos.report.charts.lanes import label_of, lanes
@@ -55,13 +55,13 @@ def overlapping(found: list[tuple[str, Bbox]]) -> list[tuple[str, str]]:
     ]
 
 
-def fault(kind: str, from_s: float, until_s: float | None) -> Fault:
-    ended = None if until_s is None else Edge(from_s=until_s, until_s=until_s)
-    began = Edge(from_s=from_s, until_s=from_s)
-    return Fault(kind=kind, said=kind, targets=("n1",), began=began, ended=ended)
+def fault(kind: str, from_s: float, until_s: float | None) -> RecordedFault:
+    ended = None if until_s is None else TimeBounds(from_s=until_s, until_s=until_s)
+    began = TimeBounds(from_s=from_s, until_s=from_s)
+    return RecordedFault(kind=kind, said=kind, targets=("n1",), began=began, ended=ended)
 
 
-def with_faults(*faults: Fault, marks: tuple[Mark, ...] = ()) -> Trial:
+def with_faults(*faults: RecordedFault, marks: tuple[TrialEvent, ...] = ()) -> Trial:
     head = msgspec.structs.replace(TRIAL.head, faults=faults, marks=marks)
     return msgspec.structs.replace(TRIAL, head=head)
 
@@ -97,12 +97,12 @@ def test_faults_that_overlap_are_one_span_and_an_open_one_lasts_to_the_end() -> 
 
 
 def test_the_window_of_a_fault_begins_when_the_nodes_know() -> None:
-    trial = with_faults(fault("cut", 2, 9), marks=(Mark(name="settled", at_s=3.5),))
+    trial = with_faults(fault("cut", 2, 9), marks=(TrialEvent(name="settled", at_s=3.5),))
     assert during(trial).spans == (Span(3.5, 9),)
 
 
 def test_between_faults_nothing_is_counted_as_during_them() -> None:
-    marks = (Mark(name="settled", at_s=3.5),)
+    marks = (TrialEvent(name="settled", at_s=3.5),)
     counted_in = during(with_faults(fault("kill", 2, 4), fault("kill", 8, 9), marks=marks))
     assert [counted_in.holds(at_s) for at_s in (1, 3, 6, 8.5, 10)] == [
         False,
@@ -255,7 +255,7 @@ def test_lost_writes_are_drawn_when_they_were_sent():
 
 
 def test_the_timeline_tells_how_long_the_repair_took():
-    healed, equal = Mark(name="healed", at_s=9), Mark(name="converged", at_s=11.5)
+    healed, equal = TrialEvent(name="healed", at_s=9), TrialEvent(name="converged", at_s=11.5)
     for marks, said in (((healed, equal), "2.5 s after"), ((healed,), "never")):
         assert said in timeline(with_faults(fault("cut", 2, 9), marks=marks), NO_NOTES).said
 

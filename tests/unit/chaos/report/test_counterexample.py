@@ -2,11 +2,11 @@
 
 from msgspec.structs import replace
 
-from chaos.checkers import convergence, integrity, lost_writes, overlap
-from chaos.checkers.rules import standard
+from chaos.checkers.findings import Findings, RuleOutcome, Verdict, verdict_on
+from chaos.checkers.recordings.recording import HeldValue
+from chaos.checkers.rules import convergence, integrity, lost_writes, quorum_intersection
+from chaos.checkers.rules.standard import standard
 from chaos.checkers.support.messages import Breach, ruled
-from chaos.model.findings import Findings, RuleOutcome, Verdict, verdict_on
-from chaos.model.recording import HeldValue
 from chaos.report.counterexample import counterexamples
 from chaos.report.gallery import Gallery
 from chaos.report.page import page_of
@@ -36,7 +36,7 @@ def stale_read():
 
 
 def test_a_stale_read_is_told_with_key_node_answer_write_and_faults():
-    [one] = counterexamples(*judged(stale_read(), overlap.check))
+    [one] = counterexamples(*judged(stale_read(), quorum_intersection.check))
     assert "b/k62" in one.facts["key"]
     assert "n4" in one.facts["node"]
     assert one.facts["answer"].startswith("404")
@@ -114,7 +114,7 @@ def test_replicas_that_differ_name_the_odd_node_and_what_differs():
 
 
 def test_page_and_terminal_name_the_rule_in_the_banner_and_show_the_case():
-    recording, judgement = judged(stale_read(), lost_writes.check, overlap.check)
+    recording, judgement = judged(stale_read(), lost_writes.check, quorum_intersection.check)
     page = page_of(recording, judgement, Gallery(of_run=(), by_trial={}))
     [line] = [line for line in page.splitlines() if 'class="verdict' in line]
     assert "strict quorums" in line

@@ -5,7 +5,14 @@ from xml.etree import ElementTree
 import msgspec
 import pytest
 
-from chaos.model.findings import Availability, Figure, Findings, Judgement, RuleOutcome, Verdict
+from chaos.checkers.findings import (
+    Availability,
+    Findings,
+    Judgement,
+    Measurement,
+    RuleOutcome,
+    Verdict,
+)
 from chaos.report.export import junit_of, summary_of
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 
@@ -14,9 +21,9 @@ RECORDING, _ = recording_of(rate=5)
 
 def judged(verdict: Verdict, *rules: RuleOutcome, measured: float = 41.0) -> Judgement:
     figures = (
-        Figure(label="answered", measured=measured, predicted=40.0, tolerance=3.0, unit="%"),
-        Figure(label="only measured", measured=1.0),
-        Figure(label="held to nothing", measured=1.0, predicted=9.0),
+        Measurement(label="answered", measured=measured, predicted=40.0, tolerance=3.0, unit="%"),
+        Measurement(label="only measured", measured=1.0),
+        Measurement(label="held to nothing", measured=1.0, predicted=9.0),
     )
     shares = (
         Availability(

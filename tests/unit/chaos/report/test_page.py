@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from chaos.checkers.findings import Findings, Judgement, RuleOutcome, Verdict
+from chaos.checkers.recordings.recording import Operation, Recording, Trial, TrialHead
 from chaos.errors import RecordingError
-from chaos.model.findings import Findings, Judgement, RuleOutcome, Verdict
-from chaos.model.recording import Operation, Recording, Trial, TrialHead
 from chaos.report.build import build
 from chaos.report.gallery import gallery_of
 from chaos.report.notes import Notes

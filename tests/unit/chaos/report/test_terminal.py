@@ -7,8 +7,8 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from chaos.model.findings import Findings, Judgement, RuleOutcome, Verdict
-from chaos.model.recording import Recording
+from chaos.checkers.findings import Findings, Judgement, RuleOutcome, Verdict
+from chaos.checkers.recordings.recording import Recording
 from chaos.report.terminal import show
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 

@@ -3,11 +3,11 @@
 import pytest
 
 from chaos.errors import SettingError
-from chaos.model.verbs import VERBS, FaultSpec
-from chaos.search.cases import Case, Span, parse_replay
-from chaos.search.drawing import draw
-from chaos.search.shrinking import shrink
+from chaos.faults.fault import VERBS, FaultSpec
+from chaos.faults.generator import draw
+from chaos.faults.shrinking import shrink
 from chaos.simulation.requests import SeenRequest
+from chaos.testing.search.cases import Case, FaultInterval, parse_replay
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 
@@ -77,7 +77,7 @@ def test_shrinking_keeps_two_faults_that_only_fail_together():
     ],
 )
 def test_a_request_meets_a_fault_of_its_time_and_its_nodes(fault, sent_s, meets):
-    assert Span(FaultSpec.parse(fault), 1.0, 2.0).meets(request(sent_s=sent_s)) is meets
+    assert FaultInterval(FaultSpec.parse(fault), 1.0, 2.0).meets(request(sent_s=sent_s)) is meets
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,8 @@ from itertools import count
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.model.recording import Action, HeldValue, Operation, Outcome, ReplicaState
-from chaos.model.values import Named
+from chaos.checkers.recordings.recording import Action, HeldValue, Operation, Outcome, ReplicaState
+from chaos.checkers.recordings.values import TaggedValue
 from chaos.workloads.elements import (
     Loss,
     cart_outcome,
@@ -69,7 +69,7 @@ class Story:
 
 
 def value(items: str, number: int = 1) -> str:
-    return str(Named(key="k", client="c1", number=number, payload=payload(items.split())))
+    return str(TaggedValue(key="k", client="c1", number=number, payload=payload(items.split())))
 
 
 @given(st.lists(st.frozensets(st.integers(0, 99).map(str)), max_size=4))

@@ -6,17 +6,17 @@ from random import Random
 
 import pytest
 
-from chaos.access.clients import History, LabClient
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Operation, Placement
 from chaos.errors import SettingError
-from chaos.model.modes import Mode
-from chaos.model.recording import Action, Operation, Placement
+from chaos.workloads.clients.lab_client import History, LabClient
 from chaos.workloads.races import READS_AFTER, Races
 from chaos.workloads.timed_reads import Looks, lag_note
 from chaos.workloads.traced import Traced, took_s
 from chaos.workloads.workload import PRELOAD
 from tests.unit.chaos.little_store import little_store
 
-MODE = Mode(r=2, w=2, sloppy=False)
+MODE = ConsistencyMode(r=2, w=2, sloppy=False)
 NODES = ("n1", "n2", "n3", "n4")
 
 

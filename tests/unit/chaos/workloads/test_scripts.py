@@ -7,16 +7,16 @@ from random import Random
 import pytest
 from aiohttp import web
 
-from chaos.access.clients import History, LabClient
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action
+from chaos.checkers.recordings.values import named
 from chaos.errors import ClusterError
-from chaos.model.modes import Mode
-from chaos.model.recording import Action
-from chaos.model.values import named
-from chaos.workloads.archive import Archive
+from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.cold_data import Archive
 from chaos.workloads.scripted_deletes import LOOK, Doomed, Fate
 from tests.unit.chaos.little_store import LittleStore, little_store
 
-MODE = Mode(r=2, w=2, sloppy=False)
+MODE = ConsistencyMode(r=2, w=2, sloppy=False)
 
 
 @pytest.fixture

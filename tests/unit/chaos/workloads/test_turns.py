@@ -3,13 +3,13 @@
 import itertools
 from random import Random
 
-from chaos.access.clients import History, LabClient
-from chaos.model.modes import Mode
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.workloads.clients.lab_client import History, LabClient
 from chaos.workloads.elements import elements, set_outcome
-from chaos.workloads.turns import Turns
+from chaos.workloads.scripted_set_adds import Turns
 from tests.unit.chaos.little_store import little_store
 
-MODE = Mode(r=2, w=2, sloppy=False)
+MODE = ConsistencyMode(r=2, w=2, sloppy=False)
 
 
 async def test_a_round_is_over_when_every_client_has_had_its_turns() -> None:

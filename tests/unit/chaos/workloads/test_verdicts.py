@@ -9,22 +9,28 @@ from random import Random
 import pytest
 from aiohttp import web
 
-from chaos.access.clients import History, LabClient
-from chaos.checkers import honesty, integrity, lost_writes, resurrection, sibling_sets
-from chaos.model.findings import Verdict
-from chaos.model.modes import Mode
-from chaos.model.recording import Action, Outcome, Trial, TrialHead
+from chaos.checkers.findings import Verdict
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Outcome, Trial, TrialHead
+from chaos.checkers.rules import (
+    definite_failures,
+    integrity,
+    lost_writes,
+    resurrection,
+    sibling_sets,
+)
 from chaos.workloads.blind import Blind
 from chaos.workloads.bulk import Bulk
 from chaos.workloads.claims import Claims
-from chaos.workloads.many import Batches, Lists
-from chaos.workloads.once import Once
+from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.multi_key import Batches, Lists
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import PRELOAD, Workload
+from chaos.workloads.write_once import Once
 from tests.unit.chaos.little_store import LittleStore, little_store
 
-MODE = Mode(r=1, w=1, sloppy=False, n=1)
-RULES = (lost_writes, sibling_sets, resurrection, integrity, honesty)
+MODE = ConsistencyMode(r=1, w=1, sloppy=False, n=1)
+RULES = (lost_writes, sibling_sets, resurrection, integrity, definite_failures)
 
 
 class Try:
@@ -93,7 +99,7 @@ async def test_a_store_that_keeps_refused_claims_is_convicted(trial: Try) -> Non
     trial.store.stores_refused = True
     claims = Claims(MODE, keys=2)
     await trial.run(claims, steps=30)
-    assert honesty.RULE in trial.broken(claims)
+    assert definite_failures.RULE in trial.broken(claims)
 
 
 # -- long values ---------------------------------------------------------------------------------

@@ -8,18 +8,18 @@ from random import Random
 import pytest
 from aiohttp import web
 
-from chaos.access.clients import History, LabClient
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.errors import ClusterError
-from chaos.experiments.many_keys import ManyKeys
-from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Action, Operation, Outcome
+from chaos.experiments.catalogue.many_keys import ManyKeys
 from chaos.workloads.blind import UNSETTLED_MAX, Blind
 from chaos.workloads.bulk import Bulk
 from chaos.workloads.cart import ITEMS_MAX, Cart
 from chaos.workloads.claims import Claims
+from chaos.workloads.clients.lab_client import History, LabClient
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.elements import cart_outcome, elements, set_outcome
-from chaos.workloads.many import LongLists
+from chaos.workloads.multi_key import LongLists
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 from chaos.workloads.workload import PRELOAD, UNKNOWN_MAX, Workload
@@ -28,8 +28,8 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.node.extensions.coverage.scans import PAGE_KEYS
 from tests.unit.chaos.little_store import LittleStore, little_store
 
-MODE = Mode(r=2, w=2, sloppy=False)
-LWW = Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
+MODE = ConsistencyMode(r=2, w=2, sloppy=False)
+LWW = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
 
 REFUSED = 412
 """What a claim of a name that somebody has is answered with."""

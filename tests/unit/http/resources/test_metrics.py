@@ -10,7 +10,7 @@ from prometheus_client.openmetrics.parser import (
 )
 from prometheus_client.parser import text_string_to_metric_families as text_families
 
-from chaos.model.values import incompressible
+from chaos.checkers.recordings.values import incompressible
 from dynamo.core.metrics import Count, Gauge, Histogram, HistogramBuckets
 from dynamo.core.reports.verdict import judge
 from dynamo.http.resources.metrics import MetricsHandler

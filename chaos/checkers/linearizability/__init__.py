@@ -1,0 +1,1 @@
+"""Is there one order of the operations that explains what the clients saw?"""

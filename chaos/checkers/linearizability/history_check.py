@@ -1,0 +1,91 @@
+"""Linearizability of a register: is there one order of the operations that explains what was seen?
+
+It uses the search in `order_search.py`, with three shortcuts that a register allows:
+
+* a read of the current value is placed at once, because it changes nothing;
+* a value is not overwritten while a read of it is unplaced, unless it is written again later;
+* if no read can be next, a write whose value no unplaced read returns is placed at once: some write
+  must come next, and any other write would overwrite the same value.
+
+The search includes successful reads, successful writes, and writes whose outcome is unknown, which
+may take effect at any time from their invocation on, or never. A deletion is a write of nothing.
+Operations that definitely failed are left out, and so are the values that writes returned.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from chaos.checkers.linearizability.counterexample import Refuting, explained, smallest
+from chaos.checkers.linearizability.register import NOTHING, Search, calls_of, indexes
+from chaos.checkers.recordings.recording import Operation
+from chaos.checkers.support.objects import by_object
+
+STEPS_MAX: Final = 500_000
+"""About 3 s and 100 MB; a longer search is given up."""
+
+SHRINKING_SHARE: Final = 4
+"""How many times as many steps the search for a small proof may take, all in all."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Linearizable:
+    """`order` has the indexes of the operations, in an order that explains every read."""
+
+    order: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NotLinearizable:
+    """There is no order, and a few operations prove it.
+
+    Attributes:
+        operations: their indexes, by invocation. Without any one read or value they have an order.
+        longest: the indexes of the most of them that can be ordered, in that order.
+        said: why there is no order, step by step.
+    """
+
+    operations: tuple[int, ...]
+    longest: tuple[int, ...]
+    said: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Unknown:
+    """The search was given up after so many steps."""
+
+    steps: int
+
+
+Result = Linearizable | NotLinearizable | Unknown
+
+
+def check(
+    operations: Iterable[Operation], initial: str | None = None, *, steps_max: int = STEPS_MAX
+) -> Result:
+    """Search for an order of all operations on one key, whose first value is `initial`."""
+    calls = calls_of(operations)
+    at_first = NOTHING if initial is None else (initial,)
+    found = Search(calls, at_first).run(steps_max)
+    if found is None:
+        return Unknown(steps=steps_max)
+    if found.complete:
+        return Linearizable(order=indexes(found.order))
+    few = smallest(calls, Refuting(at_first, steps_max * SHRINKING_SHARE))
+    found = Search(few, at_first, looks_ahead=False).run(steps_max)
+    return NotLinearizable(
+        operations=indexes(few),
+        longest=() if found is None else indexes(found.order),
+        said=explained(few, at_first),
+    )
+
+
+def check_each(
+    operations: Iterable[Operation], *, steps_max: int = STEPS_MAX
+) -> dict[tuple[str, str], Result]:
+    """Check each object by itself, with nothing in it at first; by bucket and key.
+
+    Registers are linearizable together if each of them is (Herlihy and Wing, 3.1).
+    """
+    objects = by_object(operations)
+    return {place: check(own, steps_max=steps_max) for place, own in objects.items()}

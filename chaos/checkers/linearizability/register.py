@@ -1,0 +1,118 @@
+"""Selects the operations on a register that are checked, and models it for `order_search.py`.
+
+`linearizability.py` describes the check and the model's shortcuts.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from chaos.checkers.linearizability.order_search import Found as Found
+from chaos.checkers.linearizability.order_search import Move, OrderSearch
+from chaos.checkers.recordings.recording import Action, Operation, Outcome
+
+State = tuple[str, ...]
+"""What a register holds: a value or nothing. What a read shows is compared with it as it is, so a
+read that shows several values at once agrees with no state at all."""
+
+NOTHING: Final[State] = ()
+
+
+# ---- what counts
+
+
+class Call(NamedTuple):
+    """An operation on a register.
+
+    Attributes:
+        operation: its index.
+        state: what it writes or reads.
+        until_s: when it returned; infinite if it may take effect at any time, or never.
+    """
+
+    operation: int
+    client: str
+    is_write: bool
+    state: State
+    from_s: float
+    until_s: float
+
+    @property
+    def may_never_be(self) -> bool:
+        return self.until_s == math.inf
+
+
+def calls_of(operations: Iterable[Operation]) -> list[Call]:
+    """The operations that constrain an order, by invocation."""
+    calls = [call for operation in operations if (call := _call(operation)) is not None]
+    return sorted(that_matter(calls), key=lambda call: (call.from_s, call.operation))
+
+
+def that_matter(calls: Sequence[Call]) -> list[Call]:
+    """Drop writes with an unknown outcome that nobody read: an order never needs them."""
+    read = {call.state for call in calls if not call.is_write}
+    return [call for call in calls if not call.may_never_be or call.state in read]
+
+
+def _call(one: Operation) -> Call | None:
+    is_ok = one.outcome is Outcome.OK
+    if not one.is_write:
+        state = one.shown if is_ok else None
+    elif one.outcome is Outcome.FAIL:
+        state = None
+    else:
+        state = (one.written or "",) if one.action is Action.PUT else NOTHING
+    if state is None:
+        return None
+    until_s = one.returned_s if is_ok else math.inf
+    return Call(one.index, one.client, one.is_write, state, one.invoked_s, until_s)
+
+
+def indexes(calls: Iterable[Call]) -> tuple[int, ...]:
+    """The indexes of their operations."""
+    return tuple(call.operation for call in calls)
+
+
+# ---- the model
+
+
+class Search(OrderSearch[Call, State]):
+    """Searches for an order in which each read shows the last write."""
+
+    def __init__(self, calls: Sequence[Call], initial: State, *, looks_ahead: bool = True) -> None:
+        """`calls` are by invocation.
+
+        With `looks_ahead`, the search never replaces a value that has yet to be read. Without it,
+        the longest order found is the longest there is.
+        """
+        super().__init__(calls, initial, attrgetter("from_s", "until_s"))
+        self._looks_ahead = looks_ahead
+        self._readers = Counter(call.state for call in calls if not call.is_write)
+        self._writers = Counter(call.state for call in calls if call.is_write)
+
+    def moves(self, state: State, ready: list[int]) -> Sequence[Move[State]]:
+        writes = []
+        for number in ready:
+            call = self.calls[number]
+            if call.is_write:
+                writes.append(((number,), call.state))
+            elif call.state == state:
+                return [((number,), state)]
+        if self._looks_ahead and self._readers[state] and not self._writers[state]:
+            return []
+        unread = [write for write in writes if not self._readers.get(write[1])]
+        return unread[-1:] or writes
+
+    def place(self, numbers: Sequence[int]) -> None:
+        super().place(numbers)
+        self._count(self.calls[numbers[0]], -1)
+
+    def take_back(self, numbers: Sequence[int]) -> None:
+        super().take_back(numbers)
+        self._count(self.calls[numbers[0]], 1)
+
+    def _count(self, call: Call, change: int) -> None:
+        counted = self._writers if call.is_write else self._readers
+        counted[call.state] += change

@@ -1,0 +1,140 @@
+"""Predicts exactly which requests can be answered under a fault, from each key's preference list.
+
+The prediction holds once every node's failure detector has noticed the fault. Until then, requests
+also fail by timeout, and nothing is predicted. It assumes that the store behaves as follows:
+
+* The node that receives a read coordinates it (Dynamo 6.4). It asks the primaries that it reaches.
+  A sloppy read replaces each unreachable primary by the next reachable stand-in. R successful
+  answers are enough. "Not found" is such an answer, but from a stand-in it counts only once no
+  primary's answer is pending.
+* A primary coordinates a write. Any other node forwards the write to the primaries that it reaches,
+  one after the other, until one of them reaches a quorum. A primary never forwards a write. A node
+  that reaches no primary coordinates the write itself, which can succeed only with a sloppy quorum.
+* W counts the distinct nodes that the coordinator reaches, including itself, and at most N nodes
+  are asked. So two nodes cannot meet W=3, even with a sloppy quorum.
+* PR and PW count only the primaries among the nodes that answer.
+* A deletion with a context is a write.
+
+`reaches(a, b)` is true only if both a request from `a` to `b` and its reply arrive.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final, NamedTuple
+
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Operation, Placement, Trial
+from chaos.faults.links import CutKind, Direction, unanswered
+
+Place = tuple[str, str]
+"""Bucket and key."""
+
+Reaches = Callable[[str, str], bool]
+"""Coordinator, node: whether a request of the one comes to the other, and its reply back.
+
+A node that does not reach itself does not serve at all.
+"""
+
+READ: Final = "read"
+WRITE: Final = "write"
+
+
+class Asked(NamedTuple):
+    """A request's bucket and key, and the node that was asked."""
+
+    place: Place
+    node: str
+
+
+def predicted_percent(
+    asked: Mapping[Asked, float],
+    placements: Iterable[Placement],
+    mode: ConsistencyMode,
+    action: str,
+    reaches: Reaches,
+) -> float | None:
+    """The percentage of requests that can be answered; None if there are none.
+
+    `asked` counts each request (see `asked_in`); those without a placement are left out. `action`
+    is `READ` or `WRITE`.
+    """
+    primaries = {(placement.bucket, placement.key): placement for placement in placements}
+    known = {one: count for one, count in asked.items() if one.place in primaries}
+    total = sum(known.values())
+    if not total:
+        return None
+    answered = sum(
+        count
+        for one, count in known.items()
+        if is_answered(primaries[one.place], mode, action, one.node, reaches)
+    )
+    return 100 * answered / total
+
+
+def is_answered(
+    placement: Placement, mode: ConsistencyMode, action: str, node: str, reaches: Reaches
+) -> bool:
+    """Whether a request to `node` for an object that lives there can be answered."""
+    if not reaches(node, node):
+        return False
+
+    def has_quorum(coordinator: str, nodes: int, primaries: int) -> bool:
+        asked = _slots(placement, mode, coordinator, reaches)
+        return len(asked) >= max(nodes, 1) and len({*asked} & {*placement.primaries}) >= primaries
+
+    if action == READ:
+        return has_quorum(node, mode.r, mode.pr)
+    coordinators = [node]
+    if node not in placement.primaries:
+        coordinators = [one for one in placement.primaries if reaches(node, one)] or [node]
+    return any(has_quorum(one, mode.w, mode.pw) for one in coordinators)
+
+
+def _slots(
+    placement: Placement, mode: ConsistencyMode, coordinator: str, reaches: Reaches
+) -> list[str]:
+    """Whom a coordinator asks."""
+    primaries = [node for node in placement.primaries if reaches(coordinator, node)]
+    if not mode.sloppy:
+        return primaries
+    stand_ins = [node for node in placement.stand_ins if reaches(coordinator, node)]
+    return primaries + stand_ins[: len(placement.primaries) - len(primaries)]
+
+
+# ---- who reaches whom
+
+
+def all_but(cut: Collection[tuple[str, str]]) -> Reaches:
+    """All nodes reach each other, except for these pairs of coordinator and node."""
+    broken = frozenset(cut)
+    return lambda coordinator, node: (coordinator, node) not in broken
+
+
+def without(nodes: Collection[str]) -> Reaches:
+    """These nodes are dead; all others reach each other."""
+    return lambda coordinator, node: coordinator not in nodes and node not in nodes
+
+
+def reached(trial: Trial) -> Reaches:
+    """Who reached whom in a trial whose faults were all in force together."""
+    down, cut = set[str](), set[tuple[str, str]]()
+    for fault in trial.head.faults:
+        if fault.kind in ("kill", "pause"):
+            down |= {*fault.targets}
+        elif fault.kind == "cut":
+            kind = CutKind(trial.head.cut or CutKind.DROP)
+            cut |= unanswered(map(Direction.parse, fault.targets), kind)
+    connected, alive = all_but(cut), without(down)
+    return lambda coordinator, node: connected(coordinator, node) and alive(coordinator, node)
+
+
+# ---- what was asked
+
+
+def asked_in(operations: Iterable[Operation], action: str) -> Counter[Asked]:
+    """Counts the requests that were sent, so that the prediction is for exactly these."""
+    return Counter(
+        Asked(operation.place, operation.node)
+        for operation in operations
+        if (operation.action is Action.GET) == (action == READ)
+    )

@@ -1,0 +1,108 @@
+"""Modes: what a client may choose for each request, and what a bucket does with conflicts.
+
+CAP is not one choice of a system. N is set when the data is laid out; R, W and whether stand-ins
+count come with each request; whether conflicts are kept or settled by clocks belongs to the bucket.
+A mode is one such choice, so several can be measured side by side under the very same fault.
+"""
+
+import enum
+from typing import Final
+
+import msgspec
+
+
+class Conflicts(enum.StrEnum):
+    """What becomes of concurrent writes; the value is the name of the bucket type."""
+
+    SIBLINGS = "siblings"
+    """All are kept until a client settles them."""
+
+    LWW = "lww"
+    """The last by the clocks of the nodes stays, the others are dropped."""
+
+    COUNTER = "counter"
+    SET = "set"
+    """The keys are data types, which the store merges."""
+
+    REDIS = "redis"
+    """The built-in type, whose clients speak the Redis protocol."""
+
+    @property
+    def is_datatype(self) -> bool:
+        """Whether clients send operations, and not values."""
+        return self in (Conflicts.COUNTER, Conflicts.SET)
+
+
+BUCKET_TYPES: Final[dict[str, dict[str, object]]] = {
+    Conflicts.SIBLINGS.value: {"allow_mult": True, "sloppy_quorum": False},
+    Conflicts.LWW.value: {"last_write_wins": True, "allow_mult": False, "dvv_enabled": False},
+    Conflicts.COUNTER.value: {"datatype": "counter"},
+    Conflicts.SET.value: {"datatype": "set"},
+}
+"""A list has the quorum of its bucket type, here a strict R=2. Other requests name their own."""
+
+N: Final = 3
+
+LINEARIZABLE_NAME: Final = "linearizable"
+
+
+class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
+    """The consistency settings of a client's requests: quorums and conflict resolution.
+
+    Attributes:
+        r: how many replicas must answer a read.
+        w: how many replicas must store a write.
+        sloppy: whether stand-ins take the place of replicas that cannot be reached.
+        conflicts: how concurrent writes are resolved.
+        n: the number of replicas of a key. Fewer than three requires `Conflicts.SIBLINGS`.
+        token: a client sends the session token of its last answer. Requires `Conflicts.SIBLINGS`.
+        linearizable: the database has the property `linearizable_reads`. Only for Redis databases
+            whose updates are linearizable.
+        pr: how many primaries must answer a read, even a sloppy one. Not for Redis databases.
+        pw: how many primaries must store a write, even a sloppy one. Not for Redis databases.
+    """
+
+    r: int
+    w: int
+    sloppy: bool
+    conflicts: Conflicts = Conflicts.SIBLINGS
+    n: int = N
+    token: bool = False
+    linearizable: bool = False
+    pr: int = 0
+    pw: int = 0
+
+    @property
+    def name(self) -> str:
+        """As tables and charts show it, e.g. `strict 2/2` (R/W), `sloppy 1/1 lww`."""
+        if self.linearizable:
+            return LINEARIZABLE_NAME
+        quorum = f"{'sloppy' if self.sloppy else 'strict'} {self.r}/{self.w}"
+        quorum += f" PR={self.pr}" if self.pr else ""
+        quorum += f" PW={self.pw}" if self.pw else ""
+        quorum += "" if self.n == N else f" N={self.n}"
+        quorum += " token" if self.token else ""
+        return quorum if self.conflicts is Conflicts.SIBLINGS else f"{quorum} {self.conflicts}"
+
+    @property
+    def bucket_type(self) -> str:
+        """The type of its buckets."""
+        return str(self.conflicts) if self.n == N else f"{self.conflicts}-{self.n}"
+
+    @property
+    def database_properties(self) -> dict[str, bool | int]:
+        """What a Redis database needs for this mode, since its commands name no quorum."""
+        if self.conflicts is Conflicts.REDIS and self.sloppy:
+            return {"sloppy_quorum": True, "r": self.r, "w": self.w, "dw": self.w}
+        return {"linearizable_reads": True} if self.linearizable else {}
+
+    @property
+    def overlaps(self) -> bool:
+        """Whether every read quorum shares a primary with every write quorum."""
+        r, w = (0, 0) if self.sloppy else (self.r, self.w)
+        return max(r, self.pr) + max(w, self.pw) > self.n
+
+    @property
+    def slug(self) -> str:
+        """The name as part of a bucket's name, e.g. `strict-2-2`."""
+        return self.name.replace(" ", "-").replace("/", "-").replace("=", "").lower()

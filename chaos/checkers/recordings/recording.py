@@ -1,0 +1,483 @@
+"""What a run leaves behind: plain data, from which everything else can be computed again.
+
+A *run* is one experiment (or a matrix, or a soak) with one seed; it has one or more *trials*, each
+with a cluster of its own. All instants are seconds since the trial began, by one monotonic clock.
+In files a trial is called `take`, so that older recordings open and programs keep reading them.
+
+    RUN/run.json                 Run
+    RUN/TRIAL/take.json          TrialHead: marks, faults, placements, probes
+    RUN/TRIAL/history.jsonl      Operation, a line each, in the order in which they returned
+    RUN/TRIAL/samples.jsonl      Sample, a line each
+    RUN/TRIAL/final.jsonl        ReplicaState, a line each: what every node held in the end
+    RUN/TRIAL/reads.jsonl        Operation, a line each: what every node then showed of every key
+    RUN/TRIAL/lists.jsonl        KeyList, a line each
+    RUN/TRIAL/copies.jsonl       Copies, a line each
+    RUN/TRIAL/nodes/n1/...       logs and settings of the nodes
+"""
+
+import enum
+from collections.abc import Iterable, Iterator, Mapping
+from operator import attrgetter
+from pathlib import Path
+from typing import Literal, TypeVar
+
+import msgspec
+
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.errors import RecordingError
+
+FORMAT = 1
+"""Rises when an older recording can no longer be read."""
+
+LATE = "sent late, at most, s"
+"""The figure of a trial that says how far the lab lagged behind its plan."""
+
+
+CONDITION_FAILED = 412
+"""The status of a conditional write that was refused, as it had to be."""
+
+
+class Outcome(enum.StrEnum):
+    """What a client may conclude from what came back."""
+
+    OK = "ok"
+    FAIL = "fail"
+    """Certainly not applied, now or ever."""
+
+    INFO = "info"
+    """Unknown: it may have been applied, or may be yet."""
+
+
+class Action(enum.StrEnum):
+    """What a client did."""
+
+    GET = "get"
+    PUT = "put"
+    DELETE = "delete"
+
+
+class StoreKind(enum.StrEnum):
+    """What a trial runs against."""
+
+    CLUSTER = "cluster"
+    REGIONS = "regions"
+    """Clusters that are linked. The names of their nodes begin with the region's: `eu.n1`."""
+
+    REDIS = "redis"
+    """Redis or Valkey: a primary, its replicas, and a Sentinel beside each."""
+
+
+def region_of(node: str) -> str:
+    """`eu` for `eu.n1`; "" for a node of a single cluster."""
+    return node.rpartition(".")[0]
+
+
+def in_region(region: str, node_id: str) -> str:
+    """The lab's name for a node that its own cluster calls `node_id`."""
+    return f"{region}.{node_id}" if region else node_id
+
+
+class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One request of one client, and what came of it.
+
+    Attributes:
+        index: unique in the trial; operations are numbered as they are invoked.
+        workload: what it is part of, e.g. `set-add`.
+        mode: the name of its mode.
+        client: who asked; a client has one operation at a time within a bucket.
+        side: where the client stands in the experiment's cut: `A`, `B`, ... or `roaming`.
+        node: who was asked.
+        bucket: see `key`; bucket and key together name the object.
+        key: what was asked for.
+        intended_s: when it should have begun; latency counts from here (open loop).
+        invoked_s: when it was sent.
+        returned_s: when its outcome was known.
+        status: HTTP status; None if none came.
+        error: in words, if the outcome is not `ok`.
+        acks: replicas known to hold a write that failed or is unknown.
+        written: the whole text stored by a PUT; for a DELETE, a name of its own that no value has.
+        based_on: index of the operation whose context was sent along; None for a blind write.
+        shown: values shown by a successful GET, or by a PUT or DELETE that shows what is there
+            after it; None if it showed nothing (that is not the same as "nothing there": `()`).
+        shown_deleted: what it showed came with the context of a deleted key.
+        note: an experiment's own remark, e.g. `preload`, `final`, `lag_ms=5`.
+    """
+
+    index: int
+    workload: str
+    mode: str
+    client: str
+    side: str
+    node: str
+    action: Action
+    bucket: str
+    key: str
+    intended_s: float
+    invoked_s: float
+    returned_s: float
+    outcome: Outcome
+    status: int | None = None
+    error: str | None = None
+    acks: int | None = None
+    written: str | None = None
+    based_on: int | None = None
+    shown: tuple[str, ...] | None = None
+    shown_deleted: bool = False
+    note: str = ""
+
+    @property
+    def place(self) -> tuple[str, str]:
+        """Bucket and key."""
+        return self.bucket, self.key
+
+    @property
+    def is_write(self) -> bool:
+        """Whether it may change what is stored."""
+        return self.action is not Action.GET
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether it succeeded, or was rightly refused because its condition did not hold."""
+        return self.outcome is Outcome.OK or self.status == CONDITION_FAILED
+
+    @property
+    def latency_s(self) -> float:
+        """From the intended beginning to the return."""
+        return self.returned_s - self.intended_s
+
+
+class KeyList(msgspec.Struct, frozen=True, kw_only=True):
+    """A complete list of a bucket's keys, as `node` sent it; `is_query` if an index gave it."""
+
+    node: str
+    bucket: str
+    invoked_s: float
+    returned_s: float
+    keys: tuple[str, ...]
+    is_query: bool = False
+
+
+class Copies(msgspec.Struct, frozen=True, kw_only=True):
+    """The nodes that had a key between two instants, each asked for its own disk.
+
+    Attributes:
+        holders: nodes with a copy.
+        hinted: nodes with a hint.
+        silent: nodes that did not answer, and so may have either.
+    """
+
+    bucket: str
+    key: str
+    from_s: float
+    until_s: float
+    holders: tuple[str, ...]
+    hinted: tuple[str, ...] = ()
+    silent: tuple[str, ...] = ()
+
+    @property
+    def place(self) -> tuple[str, str]:
+        """Bucket and key."""
+        return self.bucket, self.key
+
+
+class TimeBounds(msgspec.Struct, frozen=True, kw_only=True):
+    """The two instants between which a change took effect."""
+
+    from_s: float
+    until_s: float
+
+
+class RecordedFault(msgspec.Struct, frozen=True, kw_only=True):
+    """A fault as it happened.
+
+    Attributes:
+        kind: `cut`, `latency`, `bandwidth`, `torn`, `reset`, `kill`, `pause`, `wipe`, `clock`,
+            `full`.
+        said: in words, for a legend: `n1 n2 | n3 n4 n5, refused`.
+        targets: what it hit: nodes `n1`, links `n1>n2`, `c1>n2`, or ways `n1->n2 (requests)`.
+        began: when it came about.
+        ended: when it was over; None if it lasted to the end.
+    """
+
+    kind: str
+    said: str
+    targets: tuple[str, ...]
+    began: TimeBounds
+    ended: TimeBounds | None = None
+
+
+class TrialEvent(msgspec.Struct, frozen=True, kw_only=True):
+    """A moment that has a name: `warm`, `broken`, `settled` (failures are known), `healed`,
+    `quiet` (no client asks any more), `converged`; `ordered` and `moved` (a change of the members
+    begins and has ended).
+    """
+
+    name: str
+    at_s: float
+
+
+class Sample(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of all nodes at one moment, read past the proxies.
+
+    Attributes:
+        nodes: for each node that answered, its figures: `/stats` names, and `up`: how many members
+            it takes to be up, itself included.
+        states: what each node's process is doing: `serving`, `paused`, `stopped`, `died`.
+        watched: of how many keys `divergent` speaks.
+        divergent: of these, how many are not held alike by all their primaries; None if not looked.
+        link_bytes: bytes of replies that reached the source of each link since the trial began.
+    """
+
+    at_s: float
+    nodes: Mapping[str, Mapping[str, float]]
+    states: Mapping[str, str] = {}
+    watched: int = 0
+    divergent: int | None = None
+    link_bytes: Mapping[str, int] = {}
+
+
+class Placement(msgspec.Struct, frozen=True, kw_only=True):
+    """Where an object belongs, by the ring of the cluster that served.
+
+    Attributes:
+        primaries: its N primaries, in order.
+        stand_ins: who takes a primary's place, in order.
+    """
+
+    bucket: str
+    key: str
+    primaries: tuple[str, ...]
+    stand_ins: tuple[str, ...]
+
+
+class HeldValue(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One sibling that a node holds.
+
+    Attributes:
+        text: the stored text; "" for a tombstone.
+        deleted: it is a tombstone.
+        modified_at_ms: what the coordinator's clock said.
+    """
+
+    text: str
+    deleted: bool = False
+    modified_at_ms: int = 0
+
+
+class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
+    """What one node itself held of one object in the end, read without a quorum.
+
+    Attributes:
+        primary: whether the node is one of the object's primaries.
+        digest: of values and context; equal digests mean equal states. None if it holds nothing.
+        hinted_for: nodes for whom it still keeps a hint of this object.
+    """
+
+    node: str
+    bucket: str
+    key: str
+    primary: bool
+    digest: str | None
+    values: tuple[HeldValue, ...] = ()
+    hinted_for: tuple[str, ...] = ()
+
+
+class Probe(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of a test of the lab's own tools.
+
+    Attributes:
+        said: what was to be seen, and what was seen.
+    """
+
+    name: str
+    passed: bool
+    said: str
+
+
+class TrialHead(msgspec.Struct, frozen=True, kw_only=True):
+    """A trial without its operations, samples and final states.
+
+    Attributes:
+        title: what distinguishes it from the run's other trials, in words.
+        cut: how links were cut: `refuse`, `drop`, `stall`; "" if none was.
+        repeated: why an attempt before this one was discarded; "" if there was none.
+        converged_after_s: from `healed` (or `quiet`, if later) until all watched replicas were
+            equal and no hint was left, without a read; None if that was not seen.
+        convergence_s_max: how long that may take.
+        cut_short: why the script did not get to its end; "" if it did.
+        problems: lines of the nodes' logs that tell of a crash, and nodes that died unasked.
+        hints: sums over all nodes: stored, delivered, superseded, expired, held.
+        settings: what the nodes were told beyond defaults.
+        figures: whatever else the script measured.
+    """
+
+    name: str
+    title: str
+    duration_s: float
+    nodes: tuple[str, ...]
+    modes: tuple[ConsistencyMode, ...]
+    store: StoreKind = StoreKind.CLUSTER
+    cut: str = ""
+    repeated: str = ""
+    sides: Mapping[str, tuple[str, ...]] = {}
+    marks: tuple[TrialEvent, ...] = ()
+    faults: tuple[RecordedFault, ...] = ()
+    placements: tuple[Placement, ...] = ()
+    probes: tuple[Probe, ...] = ()
+    converged_after_s: float | None = None
+    convergence_s_max: float = 60.0
+    cut_short: str = ""
+    problems: tuple[str, ...] = ()
+    hints: Mapping[str, int] = {}
+    settings: Mapping[str, object] = {}
+    figures: Mapping[str, float] = {}
+
+    def mark_s(self, name: str) -> float | None:
+        """The time of the last mark with this name."""
+        return next((mark.at_s for mark in reversed(self.marks) if mark.name == name), None)
+
+
+class Trial(msgspec.Struct, frozen=True, kw_only=True):
+    """One trial, whole.
+
+    Attributes:
+        operations: in the order of `index`.
+        last_reads: of every key through every node, when all was well again. They are no part of
+            the load, and have indexes of their own; older recordings have none.
+        copies: of keys that are written once: after the acknowledgement, and during a move.
+    """
+
+    head: TrialHead
+    operations: tuple[Operation, ...] = ()
+    samples: tuple[Sample, ...] = ()
+    final: tuple[ReplicaState, ...] = ()
+    last_reads: tuple[Operation, ...] = ()
+    lists: tuple[KeyList, ...] = ()
+    copies: tuple[Copies, ...] = ()
+
+    @property
+    def name(self) -> str:
+        return self.head.name
+
+
+class Run(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "takes"}):
+    """The metadata of one run of an experiment.
+
+    Attributes:
+        experiment: its name, e.g. `half-split`.
+        command: the shell command that repeats the run.
+        started_at: date and time of day, ISO 8601.
+        versions: of the store, the lab's tools and Python.
+        trials: names of its trials, in order.
+        simulated: it ran in the simulation, and not on real processes.
+    """
+
+    experiment: str
+    seed: int
+    command: str
+    started_at: str
+    versions: Mapping[str, str]
+    trials: tuple[str, ...]
+    format: Literal[1] = 1
+    simulated: bool = False
+
+
+class Recording(msgspec.Struct, frozen=True, kw_only=True):
+    """A run with all its trials."""
+
+    run: Run
+    trials: tuple[Trial, ...]
+
+
+_T = TypeVar("_T")
+
+
+def save_run(directory: Path, run: Run) -> None:
+    """Write a run's head."""
+    _write(directory / "run.json", _pretty(run))
+
+
+def save_trial(directory: Path, trial: Trial) -> None:
+    """Write a trial into its run's directory. The head comes last, as a sign of completion."""
+    own = directory / trial.name
+    _write(own / "history.jsonl", _lines(sorted(trial.operations, key=attrgetter("returned_s"))))
+    _write(own / "samples.jsonl", _lines(trial.samples))
+    _write(own / "final.jsonl", _lines(trial.final))
+    _write(own / "reads.jsonl", _lines(trial.last_reads))
+    _write(own / "lists.jsonl", _lines(trial.lists))
+    _write(own / "copies.jsonl", _lines(trial.copies))
+    _write(own / "take.json", _pretty(trial.head))
+
+
+def read_run(directory: Path) -> Run:
+    """Read a run's head.
+
+    Raises:
+        RecordingError: there is none, or it is broken.
+    """
+    return _decoded(directory / "run.json", Run)
+
+
+def load(directory: Path) -> Recording:
+    """Read a run.
+
+    Raises:
+        RecordingError: there is none, or a file is broken.
+    """
+    run = read_run(directory)
+    return Recording(run=run, trials=tuple(_trial(directory / name) for name in run.trials))
+
+
+def _trial(own: Path) -> Trial:
+    def if_recorded(name: str, kind: type[_T]) -> tuple[_T, ...]:
+        return tuple(_decoded_lines(own / name, kind)) if (own / name).exists() else ()
+
+    operations = sorted(_decoded_lines(own / "history.jsonl", Operation), key=lambda o: o.index)
+    return Trial(
+        head=_decoded(own / "take.json", TrialHead),
+        operations=tuple(operations),
+        samples=tuple(_decoded_lines(own / "samples.jsonl", Sample)),
+        final=tuple(_decoded_lines(own / "final.jsonl", ReplicaState)),
+        last_reads=if_recorded("reads.jsonl", Operation),
+        lists=if_recorded("lists.jsonl", KeyList),
+        copies=if_recorded("copies.jsonl", Copies),
+    )
+
+
+def _pretty(value: object) -> bytes:
+    return msgspec.json.format(msgspec.json.encode(value), indent=1) + b"\n"
+
+
+def _lines(values: Iterable[object]) -> bytes:
+    return msgspec.json.Encoder().encode_lines(values)
+
+
+def _write(path: Path, content: bytes) -> None:
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(content)
+    except OSError as error:
+        raise RecordingError(f"cannot write {path}: {error.strerror}") from error
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise RecordingError(f"cannot read {path}: {error.strerror}") from error
+
+
+def _decoded(path: Path, kind: type[_T]) -> _T:
+    try:
+        return msgspec.json.decode(_read(path), type=kind)
+    except msgspec.MsgspecError as error:
+        raise RecordingError(f"{path} is no recording of this lab: {error}") from error
+
+
+def _decoded_lines(path: Path, kind: type[_T]) -> Iterator[_T]:
+    decoder = msgspec.json.Decoder(kind)
+    for number, line in enumerate(_read(path).splitlines(), start=1):
+        try:
+            yield decoder.decode(line)
+        except msgspec.MsgspecError as error:
+            raise RecordingError(f"line {number} of {path} is broken: {error}") from error

@@ -1,0 +1,52 @@
+"""Parts of a trial by its marks: before the fault, until it was noticed, while it was known."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from chaos.checkers.recordings.recording import Operation, Trial
+
+
+class Window(NamedTuple):
+    """A span of time."""
+
+    from_s: float
+    until_s: float
+
+    @property
+    def said(self) -> str:
+        return f"{self.from_s:.1f} to {self.until_s:.1f} s"
+
+    def holds(self, at_s: float) -> bool:
+        return self.from_s <= at_s < self.until_s
+
+    def of(self, trial: Trial) -> Iterator[Operation]:
+        """The operations that were sent in this window, even if they were due earlier."""
+        return (op for op in trial.operations if self.from_s <= op.invoked_s < self.until_s)
+
+
+def broken(trial: Trial) -> Window | None:
+    """From the beginning of the first fault to the end of the last."""
+    faults = trial.head.faults
+    if not faults:
+        return None
+    ends = [fault.ended.from_s for fault in faults if fault.ended is not None]
+    until_s = max(ends) if len(ends) == len(faults) else trial.head.duration_s
+    return Window(min(fault.began.until_s for fault in faults), until_s)
+
+
+def noticed(trial: Trial) -> Window | None:
+    """The part of `broken` after all nodes had noticed the fault."""
+    whole, settled_s = broken(trial), trial.head.mark_s("settled")
+    return None if whole is None or settled_s is None else Window(settled_s, whole.until_s)
+
+
+def unnoticed(trial: Trial) -> Window | None:
+    """The part of `broken` before all nodes had noticed the fault."""
+    whole, known = broken(trial), noticed(trial)
+    return None if whole is None or known is None else Window(whole.from_s, known.from_s)
+
+
+def quiet(trial: Trial) -> Window:
+    """Before the first fault; all of a trial without any."""
+    begun_s = (fault.began.from_s for fault in trial.head.faults)
+    return Window(0.0, min(begun_s, default=trial.head.duration_s))

@@ -1,0 +1,1 @@
+"""One file for each rule that a recording must satisfy; `standard.py` has those of every trial."""

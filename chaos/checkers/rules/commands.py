@@ -1,0 +1,199 @@
+"""Checks that the Redis commands on each key are linearizable (`model/commands.py`).
+
+Each key stores an integer. This module is the sequential model for `order_search.py`, which places
+the commands in an order, one by one. The shortcuts for registers are not valid for commands that
+both read and write, so this model prunes the search in two other ways:
+
+* A command with an unknown outcome may take effect at any later time, so it is placed only right
+  before a reply that cannot be explained without it. The integer in that reply shows which such
+  commands are needed, so they add no branch to the search.
+* Most integers can be the key's value only once. So the search does not advance the value past an
+  integer while a command that saw this integer has yet to be placed.
+"""
+
+import math
+from bisect import insort
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.linearizability.history_check import STEPS_MAX, Unknown
+from chaos.checkers.linearizability.order_search import Move, OrderSearch
+from chaos.checkers.recordings.commands import INCREMENTS, STRIDE, VERBS, Verb
+from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.support.messages import Breach, at, counted, ruled
+from chaos.checkers.support.objects import Place, by_object
+
+RULE: Final = "the Redis commands on each key are linearizable"
+
+_NOTHING: Final = 0
+_NO_NUMBER: Final = -1
+
+
+class Unexplained(NamedTuple):
+    """The first reply that no order explains, and the number after the longest order before it."""
+
+    operation: Operation
+    held: int
+
+    @property
+    def said(self) -> str:
+        one = self.operation
+        return (
+            f"{one.note} of {at(one.place)} through {one.node} at {one.invoked_s:.3f} s answered"
+            f" {' '.join(one.shown or ('nothing',))}, but the commands before it leave"
+            f" {self.held or 'nothing'}"
+        )
+
+
+def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
+    """Search an order for each key of these modes; by default, of the linearizable ones."""
+    keys = histories(trial, modes or [mode.name for mode in trial.head.modes if mode.linearizable])
+    results = {place: search(own) for place, own in keys.items()}
+    sent = [one for own in keys.values() for one in own]
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"one order explains {counted(sum(one.is_answered for one in sent), 'answer')} on"
+        f" {counted(len(keys), 'key')}, beside"
+        f" {counted(sum(one.outcome is Outcome.INFO for one in sent), 'unknown outcome')}",
+        breaches=[
+            Breach(one.said, place=place, at_s=one.operation.invoked_s)
+            for place, one in results.items()
+            if isinstance(one, Unexplained)
+        ],
+        unknown=[
+            f"the search for {at(place)} was given up"
+            for place, one in results.items()
+            if isinstance(one, Unknown)
+        ],
+    )
+
+
+def histories(trial: Trial, modes: Sequence[str]) -> dict[Place, list[Operation]]:
+    """The commands on each key of these modes, followed by its last reads."""
+    keys = by_object(one for one in trial.operations if one.mode in modes and one.note in VERBS)
+    for read in trial.last_reads:
+        if read.place in keys:
+            keys[read.place].append(replace(read, note=Verb.GET))
+    return keys
+
+
+def search(history: Sequence[Operation]) -> Unexplained | Unknown | None:
+    """None if the commands on one key, which is missing at first, have an order."""
+    result = _search(history, STEPS_MAX, looks_ahead=True)
+    if isinstance(result, Unexplained):  # looking ahead stops before the reply that is wrong
+        clearer = _search(history, STEPS_MAX // 10, looks_ahead=False)
+        return clearer if isinstance(clearer, Unexplained) else result
+    return result
+
+
+def _search(
+    history: Sequence[Operation], steps_max: int, *, looks_ahead: bool
+) -> Unexplained | Unknown | None:
+    model = _CommandSearch(history, looks_ahead=looks_ahead)
+    if (found := model.run(steps_max)) is None:
+        return Unknown(steps=steps_max)
+    return None if found.complete else model.furthest
+
+
+class _CommandSearch(OrderSearch[Operation, int]):
+    """Searches for an order of the commands on one key. The state is the key's integer value.
+
+    `furthest` is the latest reply that any partial order has reached; it is reported on failure.
+    """
+
+    def __init__(self, history: Sequence[Operation], *, looks_ahead: bool) -> None:
+        history = sorted(history, key=attrgetter("invoked_s"))
+        answered = [one for one in history if one.is_answered]
+        unknown = [one for one in history if one.outcome is Outcome.INFO and one.is_write]
+        super().__init__(answered + unknown, _NOTHING, _span)
+        is_deleted = any(one.note == Verb.GETDEL for one in history)
+        self._finders = _finders(answered, is_deleted=is_deleted) if looks_ahead else {}
+        self._answered_count = len(answered)
+        self.furthest: Unexplained | None = None
+
+    def moves(self, state: int, ready: list[int]) -> Iterator[Move[int]]:
+        options = {call: self.calls[call] for call in ready if call < self._answered_count}
+        unknown = {call: self.calls[call] for call in ready if call >= self._answered_count}
+        due = min(options.values(), key=attrgetter("returned_s"))
+        if self.furthest is None or due.returned_s > self.furthest.operation.returned_s:
+            self.furthest = Unexplained(due, state)
+        self.steps += len(options) - 1
+        # The lowest numbers that are still to be found, of those that follow from this assignment.
+        finders = self._finders.get(state // STRIDE, ())
+        waiting = [*islice((it for it in finders if not it[1] & self.placed), 2)]
+        for call, one in _reads_first(options, state).items():
+            found, leaves = _effect(one, state)
+            wanted = next((number for number, bit in waiting if bit != 1 << call), None)
+            if wanted is not None and not state <= found <= leaves <= wanted:
+                continue
+            if (needed := _bridge(state, found, unknown)) is not None:
+                yield [*needed, call], leaves
+
+
+def _span(one: Operation) -> tuple[float, float]:
+    return one.invoked_s, one.returned_s if one.is_answered else math.inf
+
+
+def _finders(
+    answered: Sequence[Operation], *, is_deleted: bool
+) -> dict[int, list[tuple[int, int]]]:
+    """By assignment, the numbers that replies have found, in order, each with its reply's bit.
+
+    Those that count from nothing are left out if a delete lets them return.
+    """
+    finders = defaultdict[int, list[tuple[int, int]]](list)
+    for number, one in enumerate(answered):
+        if (found := _effect(one, _NO_NUMBER)[0]) >= (STRIDE if is_deleted else _NOTHING):
+            insort(finders[found // STRIDE], (found, 1 << number))
+    return finders
+
+
+def _reads_first(options: dict[int, Operation], held: int) -> dict[int, Operation]:
+    """A command that finds this number and leaves it can stand in the way of no other."""
+    reads = (call for call, one in options.items() if _effect(one, held) == (held, held))
+    return {call: options[call] for call in islice(reads, 1)} or options
+
+
+def _effect(one: Operation, held: int) -> tuple[int, int]:
+    """The number that an answered command has found, and the one that it has left."""
+    text = " ".join(one.shown or ())
+    shown = int(text) if text.isdecimal() else _NO_NUMBER if text else _NOTHING
+    if one.note in INCREMENTS:
+        return shown - 1, shown
+    if one.note == Verb.GET or (one.note == Verb.SET_NX and shown):
+        return shown, shown
+    return held if one.note == Verb.SET else shown, _assigned(one)
+
+
+def _assigned(one: Operation) -> int:
+    return _NOTHING if one.note == Verb.GETDEL else int(one.written or "")
+
+
+def _bridge(held: int, wanted: int, unknown: dict[int, Operation]) -> list[int] | None:
+    """The fewest commands of unknown outcome that change the key from `held` to `wanted`.
+
+    Returns None if no such commands exist.
+    """
+    if held == wanted:
+        return []
+    increments = [call for call, one in unknown.items() if one.note in INCREMENTS]
+    writers = {_assigned(one): call for call, one in unknown.items() if one.note not in INCREMENTS}
+    base, calls = wanted - wanted % STRIDE, []
+    if not base <= held < wanted:
+        if base not in writers:
+            return None
+        calls = [writers[base]]
+        if held != _NOTHING and unknown[writers[base]].note == Verb.SET_NX:
+            if _NOTHING not in writers:
+                return None
+            calls.insert(0, writers[_NOTHING])
+        held = base
+    return calls + increments[: wanted - held] if wanted - held <= len(increments) else None

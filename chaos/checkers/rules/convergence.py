@@ -1,0 +1,89 @@
+"""Once faults and load are over, replicas become equal within a time limit.
+
+No client may read in that time, or read repair would do the work of hints and anti-entropy. In the
+end no hint is left, and only the primaries of a key hold it.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.recording import Action, Operation, ReplicaState, Trial
+from chaos.checkers.support.messages import Breach, at, counted, ruled
+from chaos.checkers.support.objects import Ending, Place, ending, placements, states_by_place
+
+RULE: Final = "replicas converge once the load has stopped"
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Compare the replicas of every key, and the time that it took with its limit."""
+    placed, states = placements(trial), states_by_place(trial)
+    n = max((mode.n for mode in trial.head.modes), default=1)
+    asked = {operation.place for operation in trial.operations}
+    endings = {
+        place: ending(place, states.get(place, ()), placed.get(place), n)
+        for place in sorted(asked | placed.keys() | states.keys())
+    }
+    breaches = [*_too_late(trial)]
+    for place, end in endings.items():
+        breaches += _apart(place, end, states.get(place, ()))
+    after_s = trial.head.converged_after_s
+    return ruled(
+        RULE,
+        trial,
+        kept=f"all replicas of {counted(len(endings), 'key')} were equal and no hint was left"
+        f" {after_s or 0:.1f} s after faults and load had ended; the limit is"
+        f" {trial.head.convergence_s_max:g} s",
+        breaches=breaches,
+        unknown=[*_unknown(trial, endings.values())],
+    )
+
+
+def _unknown(trial: Trial, endings: Iterable[Ending]) -> Iterator[str]:
+    if not trial.final:
+        yield "no node reported what it held in the end"
+    else:
+        yield from (end.missing for end in endings if end.missing)
+    if reads := _reads_meanwhile(trial):
+        yield (
+            f"{counted(len(reads), 'read')} while replicas were to converge by themselves, the"
+            f" first by {reads[0].client} at {reads[0].invoked_s:.3f} s: read repair may have"
+            " helped"
+        )
+
+
+def _too_late(trial: Trial) -> Iterator[Breach]:
+    after_s, most_s = trial.head.converged_after_s, trial.head.convergence_s_max
+    if after_s is None:
+        yield Breach(f"the lab never found all replicas equal; the limit is {most_s:g} s")
+    elif after_s > most_s:
+        yield Breach(f"convergence took {after_s:.1f} s; the limit is {most_s:g} s")
+
+
+def _apart(place: Place, end: Ending, states: Sequence[ReplicaState]) -> Iterator[Breach]:
+    if not end.is_equal:
+        primaries = [state for state in states if state.primary]
+        digests = [state.digest for state in primaries]
+        odd = min(primaries, key=lambda s: (digests.count(s.digest), bool(s.digest)), default=None)
+        node = odd.node if odd else ""
+        yield Breach(f"{at(place)} differs between {node} and its other primaries", (), place, node)
+    for state in states:
+        if state.hinted_for:
+            said = f"{state.node} keeps a hint of {at(place)} for {state.hinted_for[0]}"
+            yield Breach(said, (), place, state.node)
+        if not state.primary and state.digest is not None:
+            said = f"{state.node} is no primary of {at(place)} and holds it"
+            yield Breach(said, (), place, state.node)
+
+
+def _reads_meanwhile(trial: Trial) -> list[Operation]:
+    """Reads between the end of faults and load, and the convergence."""
+    began_s = max(trial.head.mark_s(name) or 0.0 for name in ("healed", "quiet"))
+    if trial.head.mark_s("quiet") is None or trial.head.converged_after_s is None:
+        return []
+    until_s = began_s + trial.head.converged_after_s
+    return [
+        operation
+        for operation in trial.operations
+        if operation.action is Action.GET and began_s < operation.invoked_s < until_s
+    ]

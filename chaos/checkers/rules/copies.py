@@ -1,0 +1,72 @@
+"""Rules on how many nodes have a key, from counts of keys that are written once (`Copies`).
+
+A node that does not answer, or has lost a disk, counts as having the key, so doubt accuses nobody.
+"""
+
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.recording import Copies, Trial
+from chaos.checkers.support.messages import Breach, at, counted, listed, ruled, told
+from chaos.checkers.support.missed_writes import acknowledged
+
+ON_W_NODES: Final = "an acknowledged write is on W nodes"
+KEPT_IN_MOVE: Final = "no key is on fewer nodes during a move than before"
+
+
+def on_w_nodes(trial: Trial) -> RuleOutcome:
+    """Compare the first count of each key with the W of its write. Hints count."""
+    modes = {mode.name: mode for mode in trial.head.modes}
+    writes = {write.place: write for write in acknowledged(trial.operations)}
+    first = {one.place: one for one in reversed(trial.copies)}
+    return ruled(
+        ON_W_NODES,
+        trial,
+        is_safety=True,
+        kept=f"{counted(len(first), 'write')} sampled, each on at least W nodes",
+        broken=f"of {counted(len(first), 'sampled write')} on too few nodes",
+        breaches=[
+            Breach(f"{told(write)} was acknowledged with W={w}, but {_found(one)}", (write.index,))
+            for one in sorted(first.values(), key=lambda one: one.from_s)
+            for write in [writes[one.place]]
+            if _most(one, trial) < (w := modes[write.mode].w)
+        ],
+    )
+
+
+def kept_in_move(trial: Trial) -> RuleOutcome:
+    """Compare the counts since the members were changed with the last one before."""
+    ordered_s = trial.head.mark_s("ordered") or 0.0
+    before = {one.place: one for one in trial.copies if one.until_s < ordered_s}
+    later = [one for one in trial.copies if one.from_s > ordered_s and one.place in before]
+    breaches: dict[tuple[str, str], Breach] = {}
+    for one in later:
+        if _most(one, trial) < len(holders := before[one.place].holders):
+            said = f"{at(one.place)} was on {listed(holders)} before the move, but {_found(one)}"
+            breaches.setdefault(one.place, Breach(said, place=one.place, at_s=one.from_s))
+    keys = counted(len({one.place for one in later}), "sampled key")
+    return ruled(
+        KEPT_IN_MOVE,
+        trial,
+        is_safety=True,
+        kept=f"{keys} had as many copies as before, in {counted(len(later), 'count')}",
+        broken=f"of {keys} lost copies",
+        breaches=[*breaches.values()],
+    )
+
+
+def _most(copies: Copies, trial: Trial) -> int:
+    wiped = (
+        node
+        for fault in trial.head.faults
+        if fault.kind == "wipe" and fault.began.from_s < copies.until_s
+        for node in fault.targets
+    )
+    return len({*copies.holders, *copies.hinted, *copies.silent, *wiped})
+
+
+def _found(copies: Copies) -> str:
+    nodes = sorted({*copies.holders, *copies.hinted})
+    who = f"only {listed(nodes)}" if nodes else "no node"
+    silent = f" ({listed(copies.silent)} did not answer)" if copies.silent else ""
+    return f"at {copies.from_s:.1f} s {who} had it{silent}"

@@ -1,0 +1,67 @@
+"""In the end a counter or set has every acknowledged update once, and none that failed.
+
+An update with an unknown outcome may be there or not. So a counter lies between the number of
+acknowledged increments, and that plus the unknown ones.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.objects import Place
+
+RULE: Final = "counters and sets have every acknowledged update once"
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Compare what each node shows in the end with the updates."""
+    kinds = {mode.name: mode.conflicts for mode in trial.head.modes}
+    updates: dict[Place, list[Operation]] = defaultdict(list)
+    for operation in trial.operations:
+        if operation.is_write and operation.outcome is not Outcome.FAIL:
+            updates[operation.place].append(operation)
+    reads = [read for read in trial.last_reads if read.outcome is Outcome.OK]
+    breaches = [
+        breach
+        for read in reads
+        for breach in (_of_counter if kinds[read.mode] is Conflicts.COUNTER else _of_set)(
+            read, updates.get(read.place, ())
+        )
+    ]
+    acknowledged = sum(one.outcome is Outcome.OK for some in updates.values() for one in some)
+    unread = sorted(updates.keys() - {read.place for read in reads})
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"{counted(len(reads), 'read')} in the end showed all of"
+        f" {counted(acknowledged, 'acknowledged update')}, and none that had failed",
+        breaches=breaches,
+        unknown=[f"{at(place)} was not read in the end" for place in unread],
+    )
+
+
+def _of_counter(read: Operation, updates: Sequence[Operation]) -> Iterator[Breach]:
+    shown = sum(map(int, read.shown or ()))
+    acknowledged = sum(update.outcome is Outcome.OK for update in updates)
+    if not acknowledged <= shown <= len(updates):
+        yield Breach(
+            f"{at(read.place)} is {shown} at {read.node}, after {acknowledged} acknowledged"
+            f" and {len(updates) - acknowledged} unknown increments",
+            read=read,
+        )
+
+
+def _of_set(read: Operation, updates: Sequence[Operation]) -> Iterator[Breach]:
+    shown = set(read.shown or ())
+    for update in updates:
+        if update.outcome is Outcome.OK and update.written not in shown:
+            said = f"{at(read.place)} at {read.node} lacks {told(update)}"
+            yield Breach(said, (update.index,), read=read)
+    for member in sorted(shown - {update.written for update in updates}):
+        said = f"{at(read.place)} at {read.node} has {member!r}, which was never added"
+        yield Breach(said, read=read)

@@ -1,0 +1,79 @@
+"""A write that was reported as certainly failed is never seen.
+
+Its client may try again another way. So no read shows it, no disk holds it, and its error reports
+no replica that has it. Increments have no names, so the rules for counters count them instead.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.objects import Place
+
+RULE: Final = "a refused write is never seen"
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Look for refused writes in answers and dumps.
+
+    A value that another request also wrote proves nothing. Tombstones do not name their delete, so
+    a refused delete is found only if the key had no other.
+    """
+    failed = _failed(trial)
+    writes = sum(o.is_write and o.outcome is Outcome.FAIL for o in trial.operations)
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"{counted(writes, 'write')} refused; no read or replica showed a refused write",
+        breaches=[*_acked(trial), *_shown(trial, failed), *_held(trial, failed)],
+    )
+
+
+def _failed(trial: Trial) -> Mapping[tuple[Place, str | None], Operation]:
+    """Failed writes by place and text, None for a delete, if no other write can be meant."""
+    failed: dict[tuple[Place, str | None], Operation] = {}
+    effective: set[tuple[Place, str | None]] = set()
+    for write in (operation for operation in trial.operations if operation.is_write):
+        name = (write.place, None if write.action is Action.DELETE else write.written)
+        if write.outcome is Outcome.FAIL:
+            failed.setdefault(name, write)
+        else:
+            effective.add(name)
+    return {name: write for name, write in failed.items() if name not in effective}
+
+
+def _acked(trial: Trial) -> Iterator[Breach]:
+    for operation in trial.operations:
+        if operation.is_write and operation.outcome is Outcome.FAIL and operation.acks:
+            said = f"{told(operation)} was refused, though {operation.acks} replicas stored it"
+            yield Breach(said, (operation.index,))
+
+
+def _shown(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) -> Iterator[Breach]:
+    for operation in (*trial.operations, *trial.last_reads):
+        texts: list[str | None] = [*(operation.shown or ())]
+        if operation.shown_deleted:
+            texts.append(None)
+        for text in texts:
+            if write := failed.get((operation.place, text)):
+                said = f"{told(write)} was refused, and {told(operation)} showed it"
+                is_last = operation in trial.last_reads  # these are numbered apart
+                evidence = (write.index,) if is_last else (write.index, operation.index)
+                yield Breach(said, evidence, read=operation if is_last else None)
+
+
+def _held(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) -> Iterator[Breach]:
+    nodes: dict[int, list[str]] = defaultdict(list)
+    for state in trial.final:
+        for value in state.values:
+            name = ((state.bucket, state.key), None if value.deleted else value.text)
+            if write := failed.get(name):
+                nodes[write.index].append(state.node)
+    for write in failed.values():
+        if held_by := nodes.get(write.index):
+            said = f"{told(write)} was refused, and it is on {', '.join(held_by)}"
+            yield Breach(said, (write.index,))

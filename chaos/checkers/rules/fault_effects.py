@@ -1,0 +1,422 @@
+"""The lab's checks on itself: every fault had an effect, and every tool passed its probe.
+
+A cut that cuts nothing lets every store pass. So the figures and requests during each fault are
+compared with the calm parts of the trial, and must show a sign that is typical of its kind.
+
+Overlapping faults share their signs. Signs of a process, clock or disk must be at that node.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from statistics import quantiles
+from typing import Final, NamedTuple
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import (
+    Action,
+    Operation,
+    Outcome,
+    RecordedFault,
+    Sample,
+    StoreKind,
+    Trial,
+    region_of,
+)
+from chaos.checkers.recordings.windows import Window
+from chaos.checkers.support.messages import counted, ruled
+from chaos.checkers.support.processes import Life, grown, is_another, lives
+from chaos.checkers.support.spans import core, extent, merged
+
+FELT: Final = "every fault had an effect"
+PROVED: Final = "the lab's faults passed their self-test"
+
+LAG_S: Final = 1.0
+"""So long after a fault is over its consequences still come in: timeouts, samples."""
+
+_TIMES: Final = 1.5
+"""What happens in calm times too must happen this much more often to be a sign."""
+
+_SLOWER: Final = 1.3
+_SLOWER_S: Final = 0.0005
+_REQUESTS_MIN: Final = 10
+
+_CLOCK_SLACK_MS: Final = 10.0
+
+_SIGNS_TOLD: Final = 3
+
+_TROUBLE: Final = (
+    "stand_ins_asked_total",
+    "reads_unmet_total",
+    "writes_unmet_total",
+    "hints_stored_total",
+    "exchanges_failed_total",
+    "replies_late_total",
+)
+_MENDING: Final = (
+    "exchange_keys_pulled_total",
+    "exchange_keys_pushed_total",
+    "move_keys_copied_total",
+    "read_repairs_total",
+)
+
+
+class _Scene:
+    """A trial and its `calm` requests. A fault that lasts the whole trial counts as calm."""
+
+    def __init__(self, trial: Trial) -> None:
+        self.trial = trial
+        self._operations = sorted(trial.operations, key=lambda operation: operation.invoked_s)
+        self._invoked_s = [operation.invoked_s for operation in self._operations]
+        spans = [extent(fault, trial.head.duration_s) for fault in trial.head.faults]
+        self._broken = merged(span for span in spans if not self.is_all(span))
+        self.calm = [o for o in self._operations if self.is_calm(o.invoked_s, o.returned_s)]
+        self.lives: Sequence[Life] = lives(trial.samples)
+
+    def is_calm(self, from_s: float, until_s: float) -> bool:
+        """Whether no fault was in force in that time, or shortly before."""
+        later = bisect_left(self._broken, until_s, key=lambda span: span.from_s)
+        return not later or self._broken[later - 1].until_s + LAG_S < from_s
+
+    def is_all(self, span: Window) -> bool:
+        """Whether every request was sent in that time."""
+        return len(self.asked(span)) == len(self._operations) >= _REQUESTS_MIN
+
+    def asked(self, span: Window) -> Sequence[Operation]:
+        """The requests that were sent meanwhile."""
+        first = bisect_left(self._invoked_s, span.from_s)
+        return self._operations[first : bisect_right(self._invoked_s, span.until_s)]
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Window:
+    """One fault, with the samples and requests of its time."""
+
+    scene: _Scene
+    fault: RecordedFault
+    span: Window
+
+    @cached_property
+    def samples(self) -> Sequence[Sample]:
+        """What was seen meanwhile, and shortly after."""
+        until_s = self.span.until_s + LAG_S
+        return [s for s in self.scene.trial.samples if self.span.from_s <= s.at_s <= until_s]
+
+    @cached_property
+    def asked(self) -> Sequence[Operation]:
+        """The requests that were sent meanwhile."""
+        return self.scene.asked(self.span)
+
+    @property
+    def members(self) -> frozenset[str]:
+        """All nodes."""
+        return frozenset(self.scene.trial.head.nodes)
+
+    @property
+    def size(self) -> int:
+        """How many nodes a cluster has; regions are equal."""
+        return len(self.members) // len(set(map(region_of, self.members)))
+
+    @property
+    def ends(self) -> frozenset[str]:
+        """Nodes and clients that are a target, or at an end of one."""
+        return frozenset(end for target in self.fault.targets for end in _ends(target))
+
+    @property
+    def nodes(self) -> frozenset[str]:
+        """The nodes among these."""
+        return self.ends & self.members
+
+    @property
+    def observers(self) -> frozenset[str]:
+        """Who would notice: the nodes at the broken links, or all but the node that is hit."""
+        is_of_links = any(len(_ends(target)) > 1 for target in self.fault.targets)
+        return self.nodes if is_of_links else self.members - self.nodes
+
+
+_Sign = Callable[[_Window], str]
+"""The sign that it found, in words; "" if none."""
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Look for a trace of every fault."""
+    scene = _Scene(trial)
+    felt, unfelt = [], []
+    for fault in trial.head.faults:
+        span = extent(fault, trial.head.duration_s)
+        window = _Window(scene=scene, fault=fault, span=span)
+        signs = (sign(window) for sign in _SIGNS.get(fault.kind, ()))
+        if sign := next(filter(None, signs), ""):
+            felt.append(f"“{fault.said}”: {sign}")
+        else:
+            when = f"{fault.kind}, {span.from_s:.1f} to {span.until_s:.1f} s"
+            unfelt.append(f"no sign of {fault.said!r} ({when}) in any figure or request")
+    if trial.head.store is StoreKind.CLUSTER:  # other stores do not use every link
+        unfelt += _silent_links(trial)
+    shown = "; ".join([*dict.fromkeys(felt)][:_SIGNS_TOLD])
+    kept = f"{len(felt)} of {counted(len(felt), 'fault')} had a visible effect, such as {shown}"
+    return ruled(FELT, trial, kept=kept if felt else "nothing was broken", unknown=unfelt)
+
+
+def probes_passed(trial: Trial) -> RuleOutcome:
+    """Check the results of the lab's probes of its own tools."""
+    probes = trial.head.probes
+    failed = [f"the probe of {p.name} failed: {p.said}" for p in probes if not p.passed]
+    if not probes and any(fault.kind in _OF_THE_NETWORK for fault in trial.head.faults):
+        failed.append("the network was broken without a probe of the tools")
+    names = ", ".join(probe.name for probe in probes)
+    kept = f"{counted(len(probes), 'probe')} passed: {names}" if probes else "nothing was probed"
+    return ruled(PROVED, trial, kept=kept, unknown=failed)
+
+
+def _ends(target: str) -> tuple[str, ...]:
+    """The node of a target, or both ends of a link or way: `n1`, `n1>n2`, `n1->n2 (replies)`."""
+    return tuple(target.partition(" ")[0].replace("->", ">").split(">"))
+
+
+# -- signs of a broken network -------------------------------------------------------------------
+
+
+def _taken_for_down(window: _Window) -> str:
+    """A node considered another one down."""
+    lowest = _lowest(window, "up")
+    if lowest is None or lowest[0] >= window.size:
+        return ""
+    return f"{lowest[1]} saw only {lowest[0]:.0f} of {window.size} nodes as up"
+
+
+def _disconnected(window: _Window) -> str:
+    peers = window.size - 1
+    lowest = _lowest(window, "peers_connected")
+    if lowest is None or lowest[0] >= peers:
+        return ""
+    return f"{lowest[1]} was connected to {lowest[0]:.0f} of {peers} peers"
+
+
+def _lagged(window: _Window) -> str:
+    """A region fell behind by at least half of the fault's time."""
+    told = [of.get("region_lag_seconds", 0.0) for s in window.samples for of in s.nodes.values()]
+    is_sign = max(told, default=0.0) > max(LAG_S, (window.span.until_s - window.span.from_s) / 2)
+    return f"a region was {max(told):.1f} s behind" if is_sign else ""
+
+
+def _lowest(window: _Window, figure: str) -> tuple[float, str] | None:
+    """The lowest value of a figure among the observers, and its node."""
+    told = [
+        (figures[figure], node)
+        for sample in window.samples
+        for node, figures in sample.nodes.items()
+        if node in window.observers and figure in figures
+    ]
+    return min(told, default=None)
+
+
+def _in_trouble(window: _Window) -> str:
+    """Requests between nodes failed more often than in calm times."""
+    return _rose(window.scene, window.span, _TROUBLE, "failed requests between nodes")
+
+
+def _rose(scene: _Scene, span: Window, names: Sequence[str], said: str) -> str:
+    """A sign if the counters rose faster than in calm times; `said` names what they count."""
+    rise, seconds, calm_rise, calm_seconds = 0.0, 0.0, 0.0, 0.0
+    for life in scene.lives:
+        for from_s, until_s, growth in grown(life, names):
+            if until_s >= span.from_s and from_s <= span.until_s + LAG_S:
+                rise += growth
+                seconds += until_s - from_s
+            elif scene.is_calm(from_s, until_s):
+                calm_rise += growth
+                calm_seconds += until_s - from_s
+    usual = calm_rise / calm_seconds * seconds if calm_seconds else 0.0
+    return f"{rise:.0f} {said}" if rise > _TIMES * usual else ""
+
+
+def _failed_more(window: _Window) -> str:
+    """A larger share of requests failed than in calm times."""
+    calm, asked = window.scene.calm, window.asked
+    failed = sum(not operation.is_answered for operation in asked)
+    failed_calm = sum(not operation.is_answered for operation in calm)
+    usual = failed_calm / len(calm) * len(asked) if calm else 0.0
+    return f"{failed} of {counted(len(asked), 'request')} failed" if failed > _TIMES * usual else ""
+
+
+def _slower(window: _Window) -> str:
+    """Requests took longer: all of them, or those of a node or client at a broken link."""
+    for end in ("", *sorted(window.ends)):
+        calm = [o.latency_s for o in window.scene.calm if _concerns(o, end)]
+        asked = [o.latency_s for o in window.asked if _concerns(o, end)]
+        if min(len(calm), len(asked)) < _REQUESTS_MIN:
+            continue
+        for percent in (50, 90):
+            usual_s, now_s = (quantiles(each, n=10)[percent // 10 - 1] for each in (calm, asked))
+            if now_s > usual_s * _SLOWER and now_s > usual_s + _SLOWER_S:
+                return (
+                    f"the p{percent} latency{' at ' if end else ''}{end} rose from"
+                    f" {1000 * usual_s:.1f} to {1000 * now_s:.1f} ms"
+                )
+    return ""
+
+
+def _concerns(operation: Operation, end: str) -> bool:
+    """Whether a request involves this node or client; "" matches all."""
+    return end in ("", operation.node, operation.client, operation.client.partition(".")[0])
+
+
+def _probed(window: _Window) -> str:
+    """A fault that lasts the whole trial has no calm to compare with, so its probe counts."""
+    if not window.scene.is_all(window.span):
+        return ""
+    for probe in window.scene.trial.head.probes:
+        if probe.passed and window.fault.kind in probe.name.lower():
+            return f"it lasted all the time, and was probed before: {probe.said}"
+    return ""
+
+
+def _silent_links(trial: Trial) -> Iterator[str]:
+    """Broken links that never carried a byte, not even a heartbeat: traffic bypasses them."""
+    known = [sample.link_bytes for sample in trial.samples if sample.link_bytes]
+    nodes = frozenset(trial.head.nodes)
+    targets = {_ends(target) for fault in trial.head.faults for target in fault.targets}
+    for ends in sorted(targets) if known else ():
+        link = ">".join(ends)
+        if len(ends) == 2 and nodes.issuperset(ends) and not known[-1].get(link):
+            yield f"{link} was to be broken, but never carried a byte: there is a way past it"
+
+
+# -- signs of a broken process -------------------------------------------------------------------
+
+
+def _ended(window: _Window) -> str:
+    """A sample saw that the process had exited."""
+    for sample in window.samples:
+        for node in sorted(window.nodes):
+            if sample.states.get(node) in ("stopped", "died"):
+                return f"{node} had {sample.states[node]}"
+    return ""
+
+
+def _started_anew(window: _Window) -> str:
+    samples = window.scene.trial.samples
+    for node in sorted(window.nodes):
+        seen = [(s.at_s, s.nodes[node]) for s in samples if node in s.nodes]
+        before = [figures for at_s, figures in seen if at_s <= window.span.from_s]
+        after = [figures for at_s, figures in seen if at_s > window.span.from_s]
+        if before and any(is_another(before[-1], figures) for figures in after):
+            return f"{node} restarted"
+    return ""
+
+
+def _kept_waiting(window: _Window) -> str:
+    """The node answered none of the requests of the first half of its pause before that ended."""
+    from_s, until_s = core(window.fault, window.span.until_s)
+    early = window.scene.asked(Window(from_s, (from_s + until_s) / 2))
+    waits = [one.returned_s >= until_s for one in early if one.node in window.nodes]
+    return f"{counted(len(waits), 'request')} waited for it" if waits and all(waits) else ""
+
+
+def _refused(window: _Window) -> str:
+    return _rose(
+        window.scene, window.span, ["commits_failed_total"], "commits failed, on all nodes"
+    )
+
+
+def _new_disk_known(window: _Window) -> str:
+    """The cluster enters a node's new disk in a new placement."""
+    later = window.span._replace(until_s=window.scene.trial.head.duration_s)
+    return _rose(window.scene, later, ["placement_epoch"], "times a node learnt a new placement")
+
+
+def _refilled(window: _Window) -> str:
+    """Keys were seen to be missing from the wiped node, or to be repaired."""
+    later = [s for s in window.scene.trial.samples if s.at_s > window.span.from_s]
+    divergent = max((sample.divergent or 0 for sample in later), default=0)
+    if divergent:
+        return f"{divergent} of {later[-1].watched} watched keys were not on all their primaries"
+    until_the_end = Window(window.span.from_s, window.scene.trial.head.duration_s)
+    return _rose(window.scene, until_the_end, _MENDING, "keys were repaired")
+
+
+# -- signs of a wrong clock ----------------------------------------------------------------------
+
+
+class _Stamp(NamedTuple):
+    """The timestamp of a dumped value.
+
+    Attributes:
+        at_s: when it was written, by the lab's clock.
+        off_ms: the node's clock minus the lab's.
+        doubt_ms: the uncertainty of that, from the request's duration.
+    """
+
+    node: str
+    at_s: float
+    off_ms: float
+    doubt_ms: float
+
+
+def _clock_differs(window: _Window) -> str:
+    """Values written through the node have timestamps that are off from the others."""
+    trial = window.scene.trial
+    wrong = {node for f in trial.head.faults if f.kind == "clock" for node in f.targets}
+    stamps = [*_stamps(trial)]
+    # A stamp may have been raised above another's, never lowered.
+    usual_ms = min((s.off_ms + s.doubt_ms for s in stamps if s.node not in wrong), default=None)
+    if usual_ms is None:
+        return ""
+    for stamp in stamps:
+        off_ms = stamp.off_ms - usual_ms
+        is_then = window.span.from_s <= stamp.at_s <= window.span.until_s
+        if (
+            stamp.node in window.nodes
+            and is_then
+            and abs(off_ms) > stamp.doubt_ms + _CLOCK_SLACK_MS
+        ):
+            return f"a value written through {stamp.node} is {off_ms / 1000:+.2f} s off"
+    return ""
+
+
+def _stamps(trial: Trial) -> Iterator[_Stamp]:
+    """The timestamps of acknowledged values; only of buckets with siblings, if there are any."""
+    held = {
+        ((state.bucket, state.key), value.text): value.modified_at_ms
+        for state in trial.final
+        for value in state.values
+        if not value.deleted
+    }
+    siblings = {mode.name for mode in trial.head.modes if mode.conflicts is Conflicts.SIBLINGS}
+    stamped = [
+        operation
+        for operation in trial.operations
+        if operation.action is Action.PUT
+        and operation.outcome is Outcome.OK
+        and (operation.place, operation.written) in held
+    ]
+    plain = [operation for operation in stamped if operation.mode in siblings]
+    for operation in plain or stamped:
+        at_s = (operation.invoked_s + operation.returned_s) / 2
+        yield _Stamp(
+            node=operation.node,
+            at_s=at_s,
+            off_ms=held[operation.place, operation.written or ""] - 1000 * at_s,
+            doubt_ms=500 * (operation.returned_s - operation.invoked_s),
+        )
+
+
+_OF_THE_NETWORK: Final = frozenset({"cut", "latency", "bandwidth", "torn", "reset"})
+
+# Slower requests do not count for a cut: a busy machine would often show them without one.
+_SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
+    "cut": (_taken_for_down, _disconnected, _lagged, _failed_more, _in_trouble),
+    "latency": (_slower, _in_trouble, _probed),
+    "bandwidth": (_slower, _in_trouble, _failed_more, _probed),
+    "torn": (_failed_more, _disconnected, _in_trouble, _slower, _probed),
+    "reset": (_failed_more, _disconnected, _in_trouble, _probed),
+    "kill": (_started_anew, _ended, _taken_for_down),
+    # The lab's own record of a pause proves nothing; nodes or clients must have noticed it.
+    "pause": (_taken_for_down, _failed_more, _in_trouble, _kept_waiting),
+    "wipe": (_refilled, _new_disk_known),
+    "full": (_refused,),
+    "clock": (_clock_differs,),
+}

@@ -1,0 +1,53 @@
+"""In the end, a read through any node shows what the key's primaries hold."""
+
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.support.messages import Breach, at, counted, ruled
+from chaos.checkers.support.objects import Ending, ending, placements, states_by_place
+
+RULE: Final = "in the end every node answers with what the replicas hold"
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Compare the last reads with the dumped replicas, for keys whose replicas are equal."""
+    states, modes = states_by_place(trial), {mode.name: mode for mode in trial.head.modes}
+    endings = {
+        place: ending(place, states.get(place, ()), placement, len(placement.primaries))
+        for place, placement in placements(trial).items()
+    }
+    settled = [one for one in trial.last_reads if endings[one.place].is_settled]
+    judged = [one for one in settled if one.outcome is Outcome.OK]
+    answered = {(one.place, one.node) for one in judged}
+    keys = {one.place for one in judged}
+    silent = [one for one in settled if (one.place, one.node) not in answered]
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"{counted(len(judged), 'read')} of {counted(len(keys), 'key')} through"
+        f" {counted(len({one.node for one in judged}), 'node')} showed what the replicas hold",
+        breaches=[
+            Breach(
+                f"{at(one.place)} read through {one.node} showed"
+                f" {counted(len(one.shown or ()), 'value')}, but the replicas hold"
+                f" {len(endings[one.place].texts)}",
+                read=one,
+            )
+            for one in judged
+            if not _is_right(one, endings[one.place], modes[one.mode].conflicts)
+        ],
+        unknown=[f"{at(one.place)} was not answered by {one.node}: {one.error}" for one in silent],
+    )
+
+
+def _is_right(read: Operation, end: Ending, conflicts: Conflicts) -> bool:
+    shown = set(read.shown or ())
+    if conflicts is Conflicts.SIBLINGS:
+        return shown == set(end.texts)
+    latest = end.latest
+    if not shown:
+        return not latest or any(value.deleted for value in latest)
+    return len(shown) == 1 and shown <= {value.text for value in latest if not value.deleted}

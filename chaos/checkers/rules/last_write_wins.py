@@ -1,0 +1,133 @@
+"""Last write wins: counts the updates that it loses, and checks what it still promises.
+
+Of concurrent writes one stays and the others are dropped. That is a figure, not a failure. But a
+read shows at most one value, which a client wrote; a written key is not empty; and no node holds an
+acknowledged write with a later timestamp than the one that is shown.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Action, Outcome, Trial
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.objects import (
+    ObjectHistory,
+    Place,
+    histories,
+    states_by_place,
+    undumped,
+)
+
+RULE: Final = "last write wins keeps one value, the latest"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LostUpdates:
+    """Acknowledged writes that were overwritten by a client that had not seen them.
+
+    Attributes:
+        by_mode: acknowledged and lost, by the name of the mode.
+        by_place: indexes of the lost ones, for each key that lost any.
+    """
+
+    acked: int
+    lost: int
+    by_mode: Mapping[str, tuple[int, int]]
+    by_place: Mapping[Place, tuple[int, ...]]
+
+    @property
+    def share(self) -> float:
+        """Percent of the acknowledged writes."""
+        return 100 * self.lost / self.acked if self.acked else 0.0
+
+
+def lost_updates(trial: Trial) -> LostUpdates:
+    """Count them, for keys whose primaries were all dumped."""
+    by_mode: dict[str, tuple[int, int]] = {}
+    by_place: dict[Place, tuple[int, ...]] = {}
+    for one in histories(trial, Conflicts.LWW):
+        if one.ending.missing:
+            continue
+        lost = frozenset(_lost(one))
+        for write in one.acked:
+            acked_so_far, lost_so_far = by_mode.get(write.mode, (0, 0))
+            by_mode[write.mode] = (acked_so_far + 1, lost_so_far + (write.index in lost))
+        if lost:
+            by_place[one.place] = tuple(sorted(lost))
+    return LostUpdates(
+        acked=sum(acked for acked, _ in by_mode.values()),
+        lost=sum(lost for _, lost in by_mode.values()),
+        by_mode=by_mode,
+        by_place=by_place,
+    )
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Check the keys of buckets without siblings."""
+    objects = histories(trial, Conflicts.LWW)
+    updates = lost_updates(trial)
+    stamps = _stamps(trial)
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"{counted(len(objects), 'key')} ended with one value that somebody wrote, the"
+        f" latest; {updates.lost} of {counted(updates.acked, 'acknowledged write')} were"
+        " overwritten unseen, which this mode allows",
+        breaches=[b for one in objects for b in _breaches(one, stamps.get(one.place, {}))],
+        unknown=undumped(objects),
+    )
+
+
+def _lost(one: ObjectHistory) -> Iterator[int]:
+    latest = one.ending.latest
+    left = {i for value in latest if not value.deleted for i in one.writers_of(value.text)}
+    if not latest or any(value.deleted for value in latest):
+        # No value is left, so any delete may have won.
+        left |= set(one.deletes)
+    known = one.causality.possibly_below(left)
+    return (write.index for write in one.acked if write.index not in left | known)
+
+
+def _breaches(one: ObjectHistory, stamps: Mapping[int, int]) -> Iterator[Breach]:
+    for operation in one.operations:
+        if operation.outcome is Outcome.OK and len(operation.shown or ()) > 1:
+            said = f"{told(operation)} showed {len(operation.shown or ())} values"
+            yield Breach(said, (operation.index,))
+    latest = one.ending.latest
+    puts = [write for write in one.acked if write.action is Action.PUT]
+    if not latest and puts and not one.deletes and not one.ending.missing:
+        yield Breach(f"nothing is left of {at(one.place)}, which nobody deleted", (puts[-1].index,))
+    for value in latest:
+        if not value.deleted and not one.writers_of(value.text):
+            yield Breach(
+                f"{at(one.place)} ended as {value.text[:60]!r}, which nobody is known to have"
+                " written",
+                one.causality.writers_of(value.text),
+                one.place,
+            )
+    latest_ms = latest[0].modified_at_ms if latest else 0
+    for write in one.acked:
+        if stamps.get(write.index, 0) > latest_ms and not one.ending.missing:
+            yield Breach(
+                f"{told(write)} is on a disk and"
+                f" {stamps[write.index] - latest_ms} ms later than what is left",
+                (write.index,),
+            )
+
+
+def _stamps(trial: Trial) -> Mapping[Place, Mapping[int, int]]:
+    """The timestamps of writes that any node still holds, by key and index."""
+    states = states_by_place(trial)
+    stamps: dict[Place, dict[int, int]] = {}
+    for one in histories(trial, Conflicts.LWW):
+        of_object = stamps.setdefault(one.place, {})
+        for state in states.get(one.place, ()):
+            for value in state.values:
+                writers = () if value.deleted else one.writers_of(value.text)
+                if len(writers) == 1:
+                    of_object[writers[0]] = value.modified_at_ms
+    return stamps

@@ -1,0 +1,62 @@
+"""A list or query of keys is judged as a read of every key, with strict quorums and R + W > N.
+
+It must have a key if an acknowledged write of it may not have been deleted. It must not have one
+whose values were all certainly replaced or deleted. Lists after a disk was lost are left out.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Action, KeyList, Operation, Trial
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.objects import ObjectHistory, histories
+from chaos.checkers.support.spans import before_loss
+
+RULE: Final = "a list has every key that exists, once, and no other"
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Compare each list with the writes and deletes around it."""
+    judged = before_loss(trial, trial.lists)
+    objects = histories(trial, Conflicts.SIBLINGS)
+    longest = max((len(one.keys) for one in judged), default=0)
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"no wrong key in {counted(len(judged), 'list')} of up to {counted(longest, 'key')};"
+        f" {sum(one.is_query for one in judged)} of them were queries of an index",
+        broken=f"wrong or missing keys in {counted(len(judged), 'list')}",
+        breaches=[breach for one in judged for breach in _breaches(one, objects)],
+    )
+
+
+def _breaches(keys: KeyList, objects: Sequence[ObjectHistory]) -> Iterator[Breach]:
+    def breach(key: str, said: str, write: Operation | None = None) -> Breach:
+        noun = "query" if keys.is_query else "list"
+        which = f"the {noun} that {keys.node} was asked for at {keys.invoked_s:.3f} s"
+        why = f", although {told(write)} had been acknowledged" if write else ""
+        evidence = (write.index,) if write else ()
+        return Breach(
+            f"{which} {said}{why}", evidence, (keys.bucket, key), keys.node, at_s=keys.invoked_s
+        )
+
+    times = Counter(keys.keys)
+    for one in (one for one in objects if one.place[0] == keys.bucket):
+        key, order = one.place[1], one.causality
+        acked = [write for write in one.acked if write.returned_s < keys.invoked_s]
+        begun = [write for write in one.writes if write.invoked_s <= keys.returned_s]
+        if not (count := times.pop(key, 0)):
+            deleted = order.possibly_below(w.index for w in begun if w.action is Action.DELETE)
+            if alive := [w for w in acked if w.action is Action.PUT and w.index not in deleted]:
+                yield breach(key, f"lacks {key}", alive[-1])
+        elif count > 1:
+            yield breach(key, f"has {key} {count} times")
+        else:
+            gone = order.certainly_below(write.index for write in acked)
+            if gone.issuperset(w.index for w in begun if w.action is Action.PUT):
+                yield breach(key, f"has {key}", acked[-1] if acked else None)
+    yield from (breach(key, f"has {key}, which nobody wrote") for key in times)

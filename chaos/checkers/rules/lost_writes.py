@@ -1,0 +1,72 @@
+"""No acknowledged write is lost: in the end it is stored, or a write that replaced it is.
+
+A delete's tombstone may have been collected. So a delete is lost only if it left no tombstone and
+the value that it deleted is still stored.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Action, Operation, Trial
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.objects import ObjectHistory, histories, undumped
+
+RULE: Final = "no acknowledged write is lost"
+
+_HOW_LOST: Final = {
+    Action.PUT: "was not replaced, and no primary has it",
+    Action.DELETE: "left no tombstone, and the value that it deleted is still stored",
+}
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Compare what is left of each key with siblings to its acknowledged writes.
+
+    Keys with undelivered hints are left to the rule of convergence.
+    """
+    objects = histories(trial, Conflicts.SIBLINGS)
+    judged = [one for one in objects if not one.ending.is_hinted and not one.ending.missing]
+    acked = sum(len(one.acked) for one in judged)
+    kept = (
+        f"all {counted(acked, 'acknowledged write')} to {counted(len(judged), 'key')} are stored"
+        " or were replaced by a client that had seen them"
+    )
+    if left_out := len(objects) - len(judged):
+        kept += f"; left out: {counted(left_out, 'key')} with undelivered hints"
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=kept,
+        broken=f"of {counted(acked, 'acknowledged write')} lost",
+        breaches=[
+            Breach(f"{told(write)} {_HOW_LOST[write.action]}", (write.index,))
+            for one in judged
+            for write in _lost(one)
+        ],
+        unknown=undumped(objects),
+    )
+
+
+def lost(trial: Trial) -> frozenset[int]:
+    """Indexes of all lost writes."""
+    return frozenset(breach.operations[0] for breach in check(trial).breaches)
+
+
+def _lost(one: ObjectHistory) -> Iterator[Operation]:
+    stored, order = one.stored, one.causality
+    replaced = order.possibly_below(stored | set(one.deletes))
+    replaced_by_values = order.possibly_below(stored)
+    for write in one.acked:
+        if write.action is Action.PUT:
+            is_lost = write.index not in stored and write.index not in replaced
+        else:
+            is_lost = (
+                not one.ending.tombstones
+                and write.index not in replaced_by_values
+                and not stored.isdisjoint(order.certain_ancestors(write.index))
+            )
+        if is_lost:
+            yield write

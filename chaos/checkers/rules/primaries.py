@@ -1,0 +1,74 @@
+"""Checks that a request with PR or PW succeeds only if it can reach that many primaries.
+
+The rule reports only violations that it can prove. It considers only the faults that were active
+during the whole request, and assumes that any nodes which reach each other could relay the request.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.recording import Operation, Outcome, RecordedFault, Trial
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.faults.links import CutKind, Direction, unanswered
+
+RULE: Final = "only primaries count towards PR and PW"
+
+
+def applies(trial: Trial) -> bool:
+    """Whether some mode sets PR or PW, and no key's primaries changed during the trial."""
+    has_moved = any(mark.name in ("ordered", "moved") for mark in trial.head.marks)
+    return any(mode.pr or mode.pw for mode in trial.head.modes) and not has_moved
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Check that no request succeeded that could reach fewer primaries than its PR or PW."""
+    modes = {mode.name: mode for mode in trial.head.modes}
+    primaries = {(one.bucket, one.key): one.primaries for one in trial.head.placements}
+    beyond_reach, breaches = 0, []
+    for request in trial.operations:
+        mode = modes[request.mode]
+        what, needed = ("PW", mode.pw) if request.is_write else ("PR", mode.pr)
+        if not needed or request.place not in primaries:
+            continue
+        reached = len(_reachable(trial, request).intersection(primaries[request.place]))
+        beyond_reach += reached < needed
+        if reached < needed and request.outcome is Outcome.OK:
+            said = (
+                f"{told(request)} succeeded with {what}={needed}, though {request.node} could reach"
+                f" only {reached} of its primaries ({' '.join(primaries[request.place])})"
+            )
+            breaches.append(Breach(said, (request.index,)))
+    return ruled(
+        RULE,
+        trial,
+        # The probes test the fault injection. If a probe failed, traffic may have crossed a cut
+        # link, and a violation proves nothing.
+        is_safety=all(probe.passed for probe in trial.head.probes),
+        kept=f"{counted(beyond_reach, 'request')} could reach too few primaries; none succeeded",
+        broken=f"of {counted(beyond_reach, 'request')} that could reach too few primaries",
+        breaches=breaches,
+    )
+
+
+def _reachable(trial: Trial, request: Operation) -> set[str]:
+    """The nodes that the request's node could reach, directly or through other nodes."""
+    faults = [fault for fault in trial.head.faults if _lasted_through(fault, request)]
+    ways = [*map(Direction.parse, _targets(faults, "cut"))]
+    # It is not known here whether the cut drops bytes or refuses connections, so take the pairs of
+    # nodes that are separated in both cases.
+    apart = unanswered(ways, CutKind.DROP) & unanswered(ways, CutKind.REFUSE)
+    running = set(trial.head.nodes).difference(_targets(faults, "kill", "pause"))
+    found = {request.node}
+    while more := {b for a in found for b in running - found if (a, b) not in apart}:
+        found |= more
+    return found
+
+
+def _lasted_through(fault: RecordedFault, request: Operation) -> bool:
+    has_ended = fault.ended is not None and fault.ended.from_s <= request.returned_s
+    return fault.began.until_s < request.invoked_s and not has_ended
+
+
+def _targets(faults: Sequence[RecordedFault], *kinds: str) -> list[str]:
+    return [target for fault in faults if fault.kind in kinds for target in fault.targets]

@@ -1,0 +1,58 @@
+"""Checks that strict quorum reads with R + W > N miss no write acknowledged before they began.
+
+Every read quorum then shares a node with every write quorum (Dynamo 4.5), and the same holds with
+PR + PW > N. Two cases are left out, because a correct store fails in them too: reads after a node
+has returned without its disk, and last-write-wins modes while a clock is wrong.
+"""
+
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.rules.staleness import read_checks
+from chaos.checkers.support.messages import Breach, counted, listed, ruled, told
+
+RULE: Final = "with strict quorums and R + W > N, no read misses an acknowledged write"
+
+
+def overlapping(trial: Trial) -> frozenset[str]:
+    """Names of the modes whose quorums have a node in common."""
+    has_wrong_clock = any(fault.kind == "clock" for fault in trial.head.faults)
+    return frozenset(
+        mode.name
+        for mode in trial.head.modes
+        if mode.overlaps and (mode.conflicts is Conflicts.SIBLINGS or not has_wrong_clock)
+    )
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Compare each read in such a mode with the writes acknowledged before it."""
+    modes = overlapping(trial)
+    own = [operation for operation in trial.operations if operation.mode in modes]
+    last = trial.samples[-1].states if trial.samples else {}
+    gone = {node for node, state in last.items() if state == "stopped"}
+    wipes = [fault for fault in trial.head.faults if fault.kind == "wipe"]
+    lost_s = [fault.began.from_s for fault in wipes if not gone.issuperset(fault.targets)]
+    until_s = min(lost_s, default=float("inf"))
+    seen = [one for one in read_checks(own, trial.head.modes) if one.at_s < until_s]
+    operations = {operation.index: operation for operation in own}
+    reads = f"{counted(len(seen), 'read')} with {listed(sorted({one.mode for one in own}))}"
+    reads += f" (only those before a disk was lost at {until_s:.1f} s)" if lost_s else ""
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"no stale read among {reads}",
+        broken=f"stale among {reads}",
+        breaches=[
+            Breach(
+                f"{told(operations[one.operation])} ({one.mode}) was answered"
+                f" {operations[one.operation].status} without write #{one.missed[0]}, which was"
+                f" acknowledged {1000 * one.behind_s:.0f} ms before",
+                (one.missed[0], one.operation),
+            )
+            for one in seen
+            if one.is_stale
+        ],
+    )

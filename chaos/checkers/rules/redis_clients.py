@@ -1,0 +1,79 @@
+"""What Redis clients are promised: no stale read, no lost write or increment, never two winners.
+
+The last reads count as reads, so whatever is lost shows as a stale one. So does the reply
+to an INCR. After a disk was lost, only the last reads are judged.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.commands import VERBS
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.rules.jobs import QUEUE
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.objects import Place, part, without
+from chaos.checkers.support.spans import before_loss
+
+RULE: Final = "Redis clients read every acknowledged write, and a lock has one winner"
+
+
+def keys_of(trial: Trial) -> Trial:
+    """The part of a trial that this rule is about: `commands.py` and `jobs.py` judge the rest."""
+    others = {op.bucket for op in trial.operations if op.note in VERBS or op.workload == QUEUE}
+    return without(part(trial, Conflicts.REDIS), others)
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Compare each read with the writes to its key that may have had an effect."""
+    writes: dict[Place, list[Operation]] = defaultdict(list)
+    for one in trial.operations:
+        if one.is_write and one.outcome is not Outcome.FAIL:
+            writes[one.place].append(one)
+    judged = (*before_loss(trial, trial.operations), *trial.last_reads)
+    reads = [one for one in judged if one.outcome is Outcome.OK and one.shown is not None]
+    breaches = [breach for read in reads for breach in of_read(read, writes.get(read.place, ()))]
+    won = 0
+    for place, some in writes.items():
+        tried = before_loss(trial, (one for one in some if one.workload == "locks"))
+        winners = [one for one in tried if one.outcome is Outcome.OK]
+        won += len(winners)
+        if len(winners) > 1:
+            said = f"{at(place)} was won by {' and '.join(one.client for one in winners)}"
+            breaches.append(Breach(said, tuple(one.index for one in winners)))
+    acknowledged = sum(one.outcome is Outcome.OK for some in writes.values() for one in some)
+    read_last = {read.place for read in trial.last_reads if read.outcome is Outcome.OK}
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"{counted(len(reads), 'read')} showed all of"
+        f" {counted(acknowledged, 'acknowledged write')};"
+        f" {counted(won, 'lock')} had one winner each",
+        breaches=breaches,
+        unknown=[f"{at(one)} was not read in the end" for one in sorted(writes.keys() - read_last)],
+    )
+
+
+def of_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]:
+    """What is wrong with a read, given the writes of its key that may have had an effect."""
+    begun = [one for one in writes if one.invoked_s <= read.returned_s]
+    done = [one for one in begun if one.outcome is Outcome.OK and one.returned_s < read.invoked_s]
+    shown, where = read.shown or (), f"{at(read.place)} at {read.node}"
+    if writes and writes[0].workload == "counters":
+        least = len(done) + read.is_write
+        if not least <= sum(map(int, shown)) <= len(begun):
+            yield Breach(f"{where} is {shown}, not from {least} to {len(begun)}", read=read)
+        return
+    source = next((one for one in begun if (one.written,) == shown), None)
+    if shown and source is None:
+        yield Breach(f"{where} is {shown}, which nobody has written", read=read)
+        return
+    if not shown and writes and writes[0].workload == "leases":
+        return
+    for write in done:  # one with an unknown outcome may take effect at any later time
+        if source is None or (source.outcome is Outcome.OK and source.returned_s < write.invoked_s):
+            yield Breach(f"{where} is {shown} after {told(write)}", (write.index,), read=read)
+            return

@@ -1,0 +1,71 @@
+"""A value that was deleted or replaced is gone in the end.
+
+The rule for siblings checks this for acknowledged writes. This rule also counts reads: a client
+that read "deleted", or a later value, has seen the earlier one gone, even if the request that
+removed it had an unknown outcome.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.objects import ObjectHistory, histories, undumped
+
+RULE: Final = "no deleted or replaced value comes back"
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Look for such values in each key with siblings whose replicas are equal."""
+    objects = histories(trial, Conflicts.SIBLINGS)
+    judged = [one for one in objects if one.ending.is_settled]
+    # A read may have shown a write that only a wiped disk had. Then the older value stays.
+    is_shown_kept = not any(fault.kind == "wipe" for fault in trial.head.faults)
+    gone = {one.place: _gone(one, is_shown_kept=is_shown_kept) for one in judged}
+    kept = (
+        f"in {counted(len(judged), 'key')}, {counted(sum(map(len, gone.values())), 'write')} had"
+        " been replaced or deleted, and none of these is stored in the end"
+    )
+    if left_out := len(objects) - len(judged):
+        kept += f"; left out: {counted(left_out, 'key')} whose replicas differ"
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=kept,
+        breaches=[breach for one in judged for breach in _back(one, gone[one.place])],
+        unknown=undumped(objects),
+    )
+
+
+def _gone(one: ObjectHistory, *, is_shown_kept: bool) -> frozenset[int]:
+    gone = one.causality.certainly_below(write.index for write in one.acked)
+    return gone | one.causality.certainly_gone() if is_shown_kept else gone
+
+
+def _back(one: ObjectHistory, gone: frozenset[int]) -> Iterator[Breach]:
+    for text in one.ending.texts:
+        writers = one.writers_of(text)
+        if not writers or not gone.issuperset(writers):
+            continue
+        write = one.operation(writers[0])
+        after = _seen_gone(one, write)
+        because = "" if after is None else f", though it was gone after {told(after)}"
+        evidence = (write.index,) if after is None else (write.index, after.index)
+        yield Breach(f"the value of {told(write)} is back in the end{because}", evidence)
+
+
+def _seen_gone(one: ObjectHistory, write: Operation) -> Operation | None:
+    """The first operation after which the write was known to be gone."""
+    order = one.causality
+    for operation in sorted(one.operations, key=lambda operation: operation.returned_s):
+        if operation.outcome is not Outcome.OK:
+            continue
+        if operation.is_write and write.index in order.certain_ancestors(operation.index):
+            return operation
+        is_shown = write.written in (operation.shown or ())
+        if not is_shown and write.index in order.certainly_covered(operation.index):
+            return operation
+    return None

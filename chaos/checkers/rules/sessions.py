@@ -1,0 +1,178 @@
+"""Session guarantees: read your writes, and monotonic reads (Terry et al., 1994).
+
+The lab's clients ask any node. Violations are counted, and fail a run only in a mode with tokens.
+
+* Read your writes: a read shows the acknowledged writes of its own client.
+* Monotonic reads: it shows what its client has read before.
+
+A write that replaced the expected one counts too (`missed`). With last write wins, it is also a
+violation to read a value again after a newer one.
+"""
+
+import enum
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.missed_writes import (
+    Replaced,
+    acknowledged,
+    by_object,
+    is_read,
+    replaced,
+)
+from chaos.checkers.support.spans import before_loss
+
+RULE: Final = "a read with a token is not behind what its client wrote or read"
+
+
+class Guarantee(enum.StrEnum):
+    """What a client may expect."""
+
+    READ_YOUR_WRITES = "read your writes"
+    MONOTONIC_READS = "monotonic reads"
+
+
+class Violation(NamedTuple):
+    """A read, and the writes that its client had made or seen and that it missed; by index."""
+
+    guarantee: Guarantee
+    mode: str
+    read: int
+    missed: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sessions:
+    """The number of reads by mode, and the violations in the order of the reads."""
+
+    reads: dict[str, int]
+    violations: tuple[Violation, ...]
+
+    def percent(self, mode: str, guarantee: Guarantee) -> float:
+        """How many percent of a mode's reads violated a guarantee; 0 if there were none."""
+        found = sum(v.mode == mode and v.guarantee is guarantee for v in self.violations)
+        return 100 * found / self.reads[mode] if self.reads.get(mode) else 0.0
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Look for violations in the modes with tokens, until a disk is lost."""
+    modes = {mode.name for mode in trial.head.modes if mode.token}
+    own = [op for op in trial.operations if op.mode in modes]
+    reads = {op.index: op for op in before_loss(trial, filter(is_read, own))}
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"none of {counted(len(reads), 'read')} with a token was behind",
+        breaches=[
+            Breach(f"{told(reads[read])} lacks write #{missed[0]} ({broken})", (missed[0], read))
+            for broken, _, read, missed in sessions(own, trial.head.modes).violations
+            if read in reads
+        ],
+    )
+
+
+def sessions(operations: Iterable[Operation], modes: Sequence[ConsistencyMode]) -> Sessions:
+    """Follow each client on each key. `modes` say which keys keep siblings."""
+    reads: Counter[str] = Counter()
+    violations: list[Violation] = []
+    for own in by_object(operations).values():
+        rule = replaced(own, modes)
+        writers = _writers(own)
+        reads.update(operation.mode for operation in filter(is_read, own))
+        for session in _by_client(own):
+            violations += _own_writes(session, rule)
+            violations += _seen_before(session, rule, writers)
+    return Sessions(
+        reads=dict(sorted(reads.items())),
+        violations=tuple(sorted(violations, key=lambda violation: violation.read)),
+    )
+
+
+def _by_client(operations: Iterable[Operation]) -> list[list[Operation]]:
+    clients: dict[str, list[Operation]] = defaultdict(list)
+    for operation in operations:
+        clients[operation.client].append(operation)
+    return [clients[name] for name in sorted(clients)]
+
+
+def _writers(operations: Iterable[Operation]) -> dict[str, Operation]:
+    """Who wrote each text."""
+    return {
+        operation.written: operation
+        for operation in operations
+        if operation.action is Action.PUT and operation.written is not None
+    }
+
+
+def _own_writes(session: Sequence[Operation], rule: Replaced) -> list[Violation]:
+    writes = acknowledged(session)
+    found: list[Violation] = []
+    for read in filter(is_read, session):
+        before = [write for write in writes if write.returned_s < read.invoked_s]
+        if missed := rule.missed(read, before):
+            found.append(_violation(Guarantee.READ_YOUR_WRITES, read, missed))
+    return found
+
+
+def _seen_before(
+    session: Sequence[Operation], rule: Replaced, writers: Mapping[str, Operation]
+) -> list[Violation]:
+    past = _Past(rule, writers)
+    found: list[Violation] = []
+    for operation in sorted(session, key=lambda operation: operation.returned_s):
+        missed = past.missed_by(operation) if is_read(operation) else []
+        if missed:
+            found.append(_violation(Guarantee.MONOTONIC_READS, operation, missed))
+        past.add(operation, went_back=bool(missed))
+    return found
+
+
+def _violation(guarantee: Guarantee, read: Operation, missed: Sequence[Operation]) -> Violation:
+    return Violation(guarantee, read.mode, read.index, tuple(write.index for write in missed))
+
+
+class _Past:
+    """What one client was shown of one object so far."""
+
+    def __init__(self, rule: Replaced, writers: Mapping[str, Operation]) -> None:
+        self._rule = rule
+        self._writers = writers
+        self._shown: dict[str, float] = {}  # by text, since when
+        self._newest: str | None = None
+
+    def missed_by(self, read: Operation) -> list[Operation]:
+        """The writes that the client had seen and that this read does not show."""
+        before = [
+            self._writers[text] for text, at_s in self._shown.items() if at_s < read.invoked_s
+        ]
+        missed = self._rule.missed(read, before)
+        if not missed and self._newest is not None and self._flips(read, self._newest):
+            return [self._writers[self._newest]]
+        return missed
+
+    def _flips(self, read: Operation, newest: str) -> bool:
+        """Whether a read shows an old value again after a newer one, with last write wins."""
+        shown = read.shown or ()
+        return (
+            self._rule.keeps_one
+            and self._shown[newest] < read.invoked_s
+            and newest not in shown
+            and any(text in self._shown for text in shown)
+        )
+
+    def add(self, operation: Operation, *, went_back: bool) -> None:
+        """Remember what was shown. A read that went back does not change the newest value."""
+        if operation.outcome is not Outcome.OK:
+            return
+        for text in operation.shown or ():
+            if text in self._writers:
+                self._shown.setdefault(text, operation.returned_s)
+                if not went_back:
+                    self._newest = text

@@ -1,0 +1,173 @@
+"""Stale reads: how many there were, how many writes they missed (k), and for how long (t).
+
+A read is stale if it missed (`missed`) a write that was acknowledged before the read was sent. k
+and t are those of Bailis et al., "Probabilistically Bounded Staleness", 2012.
+"""
+
+import math
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from statistics import median_low
+from typing import NamedTuple
+
+from chaos.checkers.findings import Measurement
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Operation, Trial
+from chaos.checkers.support.memo import kept
+from chaos.checkers.support.missed_writes import (
+    Replaced,
+    ReplacedByTheLast,
+    acknowledged,
+    by_object,
+    is_read,
+    replaced,
+)
+
+
+class ReadCheck(NamedTuple):
+    """One read, compared with what was acknowledged before it.
+
+    Attributes:
+        operation: its index.
+        at_s: when it was sent.
+        newest: index of the write that was acknowledged last before; None if none was.
+        since_newest_s: how long before; 0 if none was.
+        missed: indexes of the acknowledged writes it missed, by acknowledgement.
+        behind_s: how long before the oldest of these was acknowledged; 0 if it missed none.
+    """
+
+    operation: int
+    mode: str
+    side: str
+    at_s: float
+    newest: int | None
+    since_newest_s: float
+    missed: tuple[int, ...]
+    behind_s: float
+
+    @property
+    def is_stale(self) -> bool:
+        return bool(self.missed)
+
+    @property
+    def shows_newest(self) -> bool:
+        """Whether it shows the newest acknowledged write, or what replaced it."""
+        return self.newest is not None and self.newest not in self.missed
+
+
+@kept
+def read_checks(
+    operations: Iterable[Operation], modes: Sequence[ConsistencyMode], *, alike: bool = False
+) -> tuple[ReadCheck, ...]:
+    """All successful reads, in the order in which they were sent.
+
+    With `alike`, keys with siblings are judged like last-write-wins keys, so that modes compare.
+    """
+    found: list[ReadCheck] = []
+    for own in by_object(operations).values():
+        rule = ReplacedByTheLast(own) if alike else replaced(own, modes)
+        found += _read_checks_of_one(own, rule)
+    return tuple(sorted(found, key=lambda read_check: read_check.operation))
+
+
+def _read_checks_of_one(operations: Sequence[Operation], rule: Replaced) -> list[ReadCheck]:
+    writes = acknowledged(operations)
+    acknowledged_s = [write.returned_s for write in writes]
+    return [
+        _read_check(read, before, rule.missed(read, before))
+        for read in filter(is_read, operations)
+        for before in [writes[: bisect_left(acknowledged_s, read.invoked_s)]]
+    ]
+
+
+def _read_check(
+    read: Operation, before: Sequence[Operation], missed: Sequence[Operation]
+) -> ReadCheck:
+    return ReadCheck(
+        operation=read.index,
+        mode=read.mode,
+        side=read.side,
+        at_s=read.invoked_s,
+        newest=before[-1].index if before else None,
+        since_newest_s=read.invoked_s - before[-1].returned_s if before else 0.0,
+        missed=tuple(write.index for write in missed),
+        behind_s=read.invoked_s - missed[0].returned_s if missed else 0.0,
+    )
+
+
+def within(
+    seen: Iterable[ReadCheck], from_s: float, until_s: float = math.inf
+) -> tuple[ReadCheck, ...]:
+    """The reads that were sent in a window of time."""
+    return tuple(read_check for read_check in seen if from_s <= read_check.at_s < until_s)
+
+
+# ---- how many, by how much, how long
+
+
+class Spread(NamedTuple):
+    """The median and the largest of some numbers; both 0 if there are none."""
+
+    median: float
+    most: float
+
+
+def spread(numbers: Iterable[float]) -> Spread:
+    """The median is one of the numbers (the nearest rank)."""
+    ordered = sorted(numbers) or [0.0]
+    return Spread(median_low(ordered), ordered[-1])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Staleness:
+    """The number of reads and of stale ones, and k and t of the stale ones."""
+
+    reads: int
+    stale: int
+    versions: Spread
+    behind_s: Spread
+
+    @property
+    def percent(self) -> float:
+        """How many percent of the reads were stale; 0 if there were none."""
+        return 100 * self.stale / self.reads if self.reads else 0.0
+
+
+def staleness(seen: Iterable[ReadCheck]) -> Staleness:
+    """Summarise some reads."""
+    looked = tuple(seen)
+    stale = [read_check for read_check in looked if read_check.is_stale]
+    return Staleness(
+        reads=len(looked),
+        stale=len(stale),
+        versions=spread(len(read_check.missed) for read_check in stale),
+        behind_s=spread(read_check.behind_s for read_check in stale),
+    )
+
+
+def by_mode_and_side(seen: Iterable[ReadCheck]) -> dict[tuple[str, str], Staleness]:
+    """Summarise the reads of each mode and side, sorted by name."""
+    groups: dict[tuple[str, str], list[ReadCheck]] = defaultdict(list)
+    for read_check in seen:
+        groups[read_check.mode, read_check.side].append(read_check)
+    return {group: staleness(groups[group]) for group in sorted(groups)}
+
+
+def by_mode(seen: Iterable[ReadCheck]) -> dict[str, Staleness]:
+    """Summarise the reads of each mode, sorted by name."""
+    groups: dict[str, list[ReadCheck]] = defaultdict(list)
+    for read_check in seen:
+        groups[read_check.mode].append(read_check)
+    return {mode: staleness(groups[mode]) for mode in sorted(groups)}
+
+
+def figures(trial: Trial) -> tuple[Measurement, ...]:
+    """For each mode, the percentage of a trial's reads that were stale."""
+    return tuple(
+        Measurement(
+            label=f"stale reads, {mode}", measured=found.percent, unit="%", trial=trial.name
+        )
+        for mode, found in by_mode(read_checks(trial.operations, trial.head.modes)).items()
+    )

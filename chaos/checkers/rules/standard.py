@@ -1,0 +1,78 @@
+"""The rules that hold for every trial, whatever was broken in it."""
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.expiry import RIVAL_TTLS, WRITTEN
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.rules import (
+    commands,
+    convergence,
+    copies,
+    datatypes,
+    definite_failures,
+    expiry,
+    fault_effects,
+    health,
+    hints,
+    integrity,
+    last_reads,
+    last_write_wins,
+    lists,
+    lost_writes,
+    primaries,
+    quorum_intersection,
+    redis_clients,
+    resurrection,
+    sessions,
+    sibling_sets,
+)
+from chaos.checkers.support.objects import part, without
+
+
+def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutcome, ...]:
+    """The outcome of every rule that applies to a trial, each for the keys that it is about.
+
+    Raises:
+        RecordingError: an operation has a mode that the trial does not know.
+    """
+    asked = {operation.mode for operation in trial.operations}
+    modes = [mode for mode in trial.head.modes if mode.name in asked]
+    conflicts = {mode.conflicts for mode in modes}
+    plain, redis = part(trial, Conflicts.SIBLINGS, Conflicts.LWW), redis_clients.keys_of(trial)
+    timed = {op.bucket for op in trial.operations if op.workload == RIVAL_TTLS}
+    computed = without(part(trial, Conflicts.COUNTER, Conflicts.SET), timed)
+    rules = (
+        (fault_effects.probes_passed, trial, True),
+        (fault_effects.check, trial, True),
+        # First, because later rules take a damaged value for a lost write.
+        (integrity.check, plain, plain.operations or not asked),
+        (copies.on_w_nodes, plain, trial.copies),
+        (copies.kept_in_move, plain, trial.copies and trial.head.mark_s("ordered")),
+        (lists.check, plain, trial.lists),
+        (lost_writes.check, plain, Conflicts.SIBLINGS in conflicts),
+        (sibling_sets.check, plain, Conflicts.SIBLINGS in conflicts),
+        (resurrection.check, plain, Conflicts.SIBLINGS in conflicts),
+        (last_write_wins.check, plain, Conflicts.LWW in conflicts),
+        (redis_clients.check, redis, redis.operations),
+        (commands.check, trial, any(mode.linearizable for mode in modes)),
+        (expiry.one_holder, redis, any(op.workload == "leases" for op in redis.operations)),
+        (datatypes.check, computed, computed.operations),
+        (expiry.longest_counts, trial, timed),
+        (
+            quorum_intersection.check,
+            plain,
+            quorum_intersection.overlapping(plain) & {op.mode for op in plain.operations},
+        ),
+        (primaries.check, trial, primaries.applies(trial)),
+        (sessions.check, plain, any(mode.token for mode in modes)),
+        (expiry.on_time, plain, any(op.note == WRITTEN for op in plain.operations)),
+        (convergence.check, trial, True),
+        (definite_failures.check, trial, True),
+        (last_reads.check, plain, plain.last_reads),
+    )
+    is_counted = not any(fault.kind == "wipe" for fault in trial.head.faults)
+    return (
+        *(check(keys) for check, keys, applies in rules if applies),
+        hints.check(trial, exact=is_counted, may_expire=hints_may_expire),
+        health.check(trial),
+    )

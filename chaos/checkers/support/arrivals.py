@@ -1,0 +1,43 @@
+"""When requests are due, in an open loop: by a plan drawn before, whatever the cluster does. Pure.
+
+A client that sends its next request when the last one is answered hides an outage: while it waits
+it asks nothing, so a minute without an answer counts as one failure (Tene's "coordinated
+omission"). Here a minute without an answer is a minute's worth of requests.
+"""
+
+from collections.abc import Iterator
+from itertools import count
+from random import Random
+
+from chaos.checkers.recordings.recording import LATE, Trial
+
+OVERFULL = "the lab had too many requests under way"
+"""The error of an arrival that the lab could not send. It is not held against the store."""
+
+LATE_S_MAX = 2.0
+"""If a request was sent later than this, the load was not the planned one."""
+
+
+def evenly(rate_hz: float, rng: Random) -> Iterator[float]:
+    """Seconds of evenly spaced arrivals. A random offset keeps streams of one rate apart."""
+    phase = rng.random()
+    return ((phase + number) / rate_hz for number in count())
+
+
+def poisson(rate_hz: float, rng: Random) -> Iterator[float]:
+    """Seconds of independent arrivals, `rate_hz` a second on average."""
+    at_s = 0.0
+    while True:
+        at_s += rng.expovariate(rate_hz)
+        yield at_s
+
+
+def unlike_plan(trial: Trial) -> str:
+    """Why the load differed from its plan, which makes the trial invalid; "" if it did not."""
+    given_up = sum(operation.error == OVERFULL for operation in trial.operations)
+    if given_up:
+        return f"{given_up} of {len(trial.operations)} requests were never sent: {OVERFULL}"
+    late_s = trial.head.figures.get(LATE, 0.0)
+    if late_s > LATE_S_MAX:
+        return f"the machine was too busy: the lab ran {late_s:.1f} s late (limit {LATE_S_MAX:g} s)"
+    return ""

@@ -1,0 +1,145 @@
+"""Which writes a read should have shown and did not. Staleness and sessions build on this.
+
+A read *missed* a write if it shows neither that write nor anything that may have replaced it. In
+doubt nothing is missed, so the counts are never too high.
+
+* Siblings: a write is replaced if it may precede a value that is shown (`causality`), or a delete
+  that began before the read returned. But a read that shows a value which the write certainly
+  replaced has missed it, whatever was deleted. A delete is missed only in this way.
+* Last write wins: a concurrent write may have won. So a write is missed only if every value shown
+  was acknowledged or read before the write began. A write that loses by a wrong clock counts as
+  missed too.
+"""
+
+import math
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
+from typing import ClassVar, Protocol
+
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.support.causality import Causality
+from chaos.checkers.support.objects import Place as Place
+from chaos.checkers.support.objects import by_object as by_object
+
+
+class Replaced(Protocol):
+    """What the reads of one key may leave out; `keeps_one` if it never has siblings."""
+
+    keeps_one: ClassVar[bool]
+
+    def missed(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
+        """Which of the `expected` writes a successful read missed."""
+        ...
+
+
+def replaced(operations: Sequence[Operation], modes: Iterable[ConsistencyMode]) -> Replaced:
+    """The rule for the key of these operations. Without a known mode, it keeps siblings."""
+    conflicts = {mode.name: mode.conflicts for mode in modes}
+    if any(conflicts.get(op.mode) in (Conflicts.LWW, Conflicts.REDIS) for op in operations):
+        return ReplacedByTheLast(operations)
+    return ReplacedByContext(operations)
+
+
+def is_read(operation: Operation) -> bool:
+    """Whether it is a read that was answered."""
+    return (
+        operation.action is Action.GET
+        and operation.outcome is Outcome.OK
+        and operation.shown is not None
+    )
+
+
+def acknowledged(operations: Iterable[Operation]) -> list[Operation]:
+    """The acknowledged writes, in the order of their acknowledgement."""
+    writes = (op for op in operations if op.is_write and op.outcome is Outcome.OK)
+    return sorted(writes, key=lambda write: write.returned_s)
+
+
+class ReplacedByContext:
+    """A key that keeps siblings."""
+
+    keeps_one: ClassVar[bool] = False
+
+    def __init__(self, operations: Sequence[Operation]) -> None:
+        self._causality = causality = Causality(operations)
+        deletes = sorted(
+            (op for op in causality.writes if _is_deletion(op)), key=lambda delete: delete.invoked_s
+        )
+        self._deletes_s = [delete.invoked_s for delete in deletes]
+        self._deleted = list(
+            accumulate(
+                (causality.possible_ancestors(delete.index) for delete in deletes),
+                frozenset.union,
+                initial=frozenset[int](),
+            )
+        )
+        self._past: dict[int, frozenset[int]] = {}
+
+    def missed(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
+        covered = self._causality.possibly_covered(read.index)
+        deleted = self._deleted[bisect_right(self._deletes_s, read.returned_s)]
+        shown = [self._causality.writers_of(text) for text in read.shown or ()]
+        return [
+            write
+            for write in expected
+            if write.index not in covered
+            and (
+                self._is_above(write, shown) or not (_is_deletion(write) or write.index in deleted)
+            )
+        ]
+
+    def _is_above(self, write: Operation, shown: Iterable[tuple[int, ...]]) -> bool:
+        """Whether it certainly replaced a text that is shown, whichever writer stored that."""
+        if write.index not in self._past:
+            self._past[write.index] = self._causality.certain_ancestors(write.index)
+        return any(writers and self._past[write.index].issuperset(writers) for writers in shown)
+
+
+class ReplacedByTheLast:
+    """A key with last write wins."""
+
+    keeps_one: ClassVar[bool] = True
+
+    def __init__(self, operations: Sequence[Operation]) -> None:
+        self._known_s = _known_s(operations)
+        self._deletes = [op for op in operations if _is_deletion(op)]
+        self._texts = {op.written for op in operations if op.action is Action.PUT}
+
+    def missed(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
+        texts = [text for text in read.shown or () if text in self._texts]
+        if read.shown and not texts:
+            return []  # an invented value has no time; `integrity` finds it
+        if texts:
+            known_s = max(self._known_s.get(text, math.inf) for text in texts)
+            return [w for w in expected if w.written not in texts and known_s < w.invoked_s]
+        return [w for w in expected if not _is_deletion(w) and not self._may_be_deleted(w, read)]
+
+    def _may_be_deleted(self, write: Operation, read: Operation) -> bool:
+        return any(
+            delete.invoked_s <= read.returned_s and not _is_before(delete, write)
+            for delete in self._deletes
+        )
+
+
+def _known_s(operations: Iterable[Operation]) -> dict[str, float]:
+    """For each value, when it was first acknowledged or read."""
+    known_s: dict[str, float] = {}
+    for operation in operations:
+        if operation.outcome is not Outcome.OK:
+            continue
+        own = () if operation.action is not Action.PUT else (operation.written,)
+        for text in (*own, *(operation.shown or ())):
+            if text is not None:
+                known_s[text] = min(known_s.get(text, math.inf), operation.returned_s)
+    return known_s
+
+
+def _is_before(write: Operation, other: Operation) -> bool:
+    return write.outcome is Outcome.OK and write.returned_s < other.invoked_s
+
+
+def _is_deletion(operation: Operation) -> bool:
+    """Whether it may have deleted something."""
+    return operation.action is Action.DELETE and operation.outcome is not Outcome.FAIL

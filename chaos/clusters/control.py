@@ -1,0 +1,356 @@
+"""Breaks and repairs real nodes behind proxies, for the demo, `exec` and `BreakableCluster`.
+
+    async with ClusterControl(Path("data")) as control:
+        print(await control.make(FaultSpec.parse("split n1,n2 n3,n4,n5")))
+        ...
+        print(await control.heal())
+
+A *verb* is an operation such as `split`, `kill` or `heal`. It sets a desired state, so it is
+idempotent. It returns once every node's failure detector agrees, with a line that describes the
+effect on clients. In a split, a client is on the same side as the node that it sends to.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from contextvars import ContextVar
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, Self
+
+from chaos.clusters.cluster_state import ClusterState, ShownNode
+from chaos.clusters.host.ports import HOST, free_base_port
+from chaos.clusters.proxies.toxiproxy.install import Say
+from chaos.clusters.real import observations
+from chaos.clusters.real.applying import apply_link_faults, apply_process_faults
+from chaos.clusters.real.startup import ADDED_NODES_MAX, emptied, wired
+from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
+from chaos.faults.active import CUTS, STOP_VERBS, ActiveFaults
+from chaos.faults.fault import VERBS, FaultSpec, parse_groups
+from chaos.faults.links import Link
+from dynamo.client.client import Client
+from dynamo.core.reports.wording import pluralize
+from dynamo.credentials import NO_LOGIN
+from dynamo.errors import DynamoError, StartupError
+from dynamo.local.cluster_directory import NODES_DEFAULT
+from dynamo.local.node_process import NodeProcess, ProcessState
+from dynamo.local.settling import ask_removed
+
+_LOCK_WAIT_S_MAX: Final = 60.0
+_HISTORY_MAX: Final = 50
+
+ON_CHANGE_APPLIED: Final = ContextVar[Callable[[], object]]("on_change", default=lambda: None)
+"""A callback that runs once a fault or repair is applied, before the nodes have noticed it."""
+
+
+class ClusterControl:
+    """The nodes n1, n2, ..., which run inside `async with`.
+
+    The fault and repair methods take a group of nodes as one string, such as "n1,n2", and run one
+    at a time. They raise `SettingError` or `ServerMissing` if they changed nothing, and
+    `ClusterError` if the nodes have not noticed a change in time.
+
+    Attributes:
+        history: the latest operations, each as its shell command and its result line.
+    """
+
+    def __init__(
+        self,
+        data_dir: Path,
+        *,
+        nodes: int | None = None,
+        base_port: int | None = None,
+        fresh: bool = False,
+        for_tests: bool = False,
+        say: Say = lambda line: None,
+        say_progress: Say = lambda line: None,
+    ) -> None:
+        """Describe the cluster. Starts nothing yet.
+
+        Args:
+            data_dir: holds the settings, logs and data; an existing cluster there is reused.
+            nodes: by default as many as `data_dir` has, 5 if it is new.
+            base_port: the HTTP port of n1; by default a free one.
+            fresh: delete an earlier cluster in `data_dir`.
+            for_tests: also put proxies between clients and nodes, and allow `reset`.
+            say: called with the result line of each operation.
+            say_progress: called with each step of the start, such as the choice of a proxy server.
+        """
+        self.data_dir = data_dir
+        self.base_port = base_port or free_base_port((nodes or NODES_DEFAULT) + ADDED_NODES_MAX)
+        self.history: deque[tuple[str, str]] = deque(maxlen=_HISTORY_MAX)
+        self._cluster_context = wired(
+            data_dir,
+            nodes=nodes,
+            base_port=self.base_port,
+            fresh=fresh,
+            for_tests=for_tests,
+            say=say_progress,
+        )
+        self._for_tests = for_tests
+        self._say = say
+        self._stack = AsyncExitStack()
+        self._lock = asyncio.Lock()
+        self._faults = ActiveFaults()
+        self._added = 0
+
+    async def __aenter__(self) -> Self:
+        self._local, self._mesh = await self._stack.enter_async_context(self._cluster_context)
+        return self
+
+    async def __aexit__(self, *raised: Any) -> None:  # noqa: ANN401  passed on as it is
+        await self._stack.__aexit__(*raised)
+
+    @property
+    def nodes(self) -> Mapping[str, NodeProcess]:
+        """The node processes by name, without the nodes that have left the cluster."""
+        return {node.name: node for node in self._local.nodes.values()}
+
+    def url(self, node: str) -> str:
+        """The HTTP address of a node."""
+        return f"http://{self._address('http', node)}"
+
+    def redis_url(self, node: str) -> str:
+        """The address of a node for Redis clients."""
+        return f"redis://{self._address('redis', node)}"
+
+    def urls(self, *nodes: str) -> list[str]:
+        """The HTTP addresses of these nodes; by default of all."""
+        return [self.url(node.name) for node in self._named(*nodes or self.nodes)]
+
+    def client(self, *nodes: str) -> Client:
+        """A client that knows only these nodes; by default all."""
+        return Client(self.urls(*nodes), **NO_LOGIN)
+
+    def _address(self, client: str, name: str) -> str:
+        node, *more = self._named(name)
+        if more:
+            raise SettingError(f"an address is that of one node, not of {name}")
+        if self._for_tests:
+            return str(self._mesh.dialled(Link(client, node.name)))
+        return f"{HOST}:{node.config.http_port if client == 'http' else node.config.redis_port}"
+
+    def show(self) -> ClusterState:
+        """The current state of each node, and the active faults."""
+        delays = sorted(self._faults.faults_by_direction("delay").items())
+        return ClusterState(
+            nodes={name: ShownNode(node.url, node.state) for name, node in self.nodes.items()},
+            cuts=[
+                (way.source, way.target) for way in sorted(self._faults.faults_by_direction(*CUTS))
+            ],
+            delays=[(way.source, way.target, one.delay_ms) for way, one in delays if one.delay_ms],
+            others=[
+                replace(fault, groups=((node,),)).sentence
+                for verb in ("lose-replies", "clock")
+                for node, fault in sorted(self._faults.faults_by_node(verb).items())
+                if fault.offset_s or verb != "clock"
+            ],
+        )
+
+    async def describe(self) -> str:
+        """One line that lists the active faults, and says where quorums can still be reached."""
+        await self._require_proxies()
+        situation = self.show()
+        faults = "; ".join(situation.faults()) or "All nodes reach each other"
+        if not self._serving:
+            return f"{faults}. No node serves."
+        return f"{faults}. {situation.meaning(await observations.primaries(self._serving[0]))}"
+
+    # -- faults ----------------------------------------------------------------------------------
+
+    async def make(self, fault: FaultSpec, key: object = None) -> str:
+        """Begin a fault, which `undo(key)` ends. Without a key, it replaces faults of its kind."""
+        async with self._turn():
+            self._require_possible(fault.among(self.nodes))
+            self._faults.begin(key, fault, self.nodes)
+            await self._follow(fault.nodes if fault.verb in (*STOP_VERBS, "clock") else ())
+            return self._record(str(fault), await self._noticed())
+
+    async def undo(self, key: object) -> str:
+        """End the fault that was begun with `key`, and wait for hinted handoff."""
+        async with self._turn():
+            return await self._repaired(self._faults.undo(key))
+
+    async def heal(self, source: str = "", target: str = "") -> str:
+        """End the faults between `source` and `target`, all faults of `source`, or by default all.
+
+        Waits for hinted handoff. Killed and paused nodes stay so until `start`.
+        """
+        async with self._turn():
+            skewed = self._faults.faults_by_node("clock")
+            self._faults.heal(source, target, self.nodes)
+            return self._record(f"heal {source} {target}", await self._repaired(skewed))
+
+    async def start(self, nodes: str = "") -> str:
+        """Restart or resume these nodes (by default all), and wait for hinted handoff."""
+        async with self._turn():
+            names = [node.name for node in self._named(nodes or ",".join(self.nodes))]
+            self._faults.end(STOP_VERBS, names)
+            return self._record(f"start {nodes}", await self._repaired(names))
+
+    async def recover(self) -> str:
+        """End all faults, start all nodes, and wait until all replicas are equal."""
+        async with self._turn():
+            self._faults.end(VERBS)
+            said = await self._repaired(self.nodes)
+            await observations.wait_until_clear(
+                lambda: observations.why_replicas_differ(self._serving[0])
+            )
+            return said
+
+    async def reset(self) -> str:
+        """Reset a test cluster to its initial state: no faults, no data, the original members."""
+        assert self._for_tests
+        async with self._turn(asks_nodes=False):
+            self._faults, self._added = ActiveFaults(), 0
+            await apply_link_faults(self._mesh, self._faults)
+            await emptied(self._local)
+            await apply_link_faults(self._mesh, self._faults)
+            await observations.wait_until_clear(
+                lambda: observations.why_faults_unnoticed(self._serving, self.show())
+            )
+            return "The cluster is healed and empty."
+
+    def _require_possible(self, fault: FaultSpec) -> None:
+        if fault.verb == "lose-replies" and not self._for_tests:
+            raise SettingError("the demo's clients reach the nodes directly, and lose no replies")
+        down = [name for name in fault.nodes if self.nodes[name].pid is None]
+        if fault.verb == "pause" and down:
+            raise SettingError(f"{down[0]} does not run, so it cannot pause; start it first")
+
+    async def _follow(self, names: Collection[str]) -> None:
+        """Apply the active faults to all links, and to the processes of the named nodes."""
+        nodes = [node for name, node in self.nodes.items() if name in names]
+        changes = (apply_process_faults(node, self._faults) for node in nodes)
+        failures = await asyncio.gather(*changes, return_exceptions=True)
+        await apply_link_faults(self._mesh, self._faults)
+        for failure in filter(None, failures):
+            raise failure
+
+    # -- members ---------------------------------------------------------------------------------
+
+    async def add(self) -> str:
+        """Start a new node, and wait until it has its partitions."""
+        async with self._turn():
+            self._require_no_faults()
+            if self._added == ADDED_NODES_MAX:
+                raise SettingError(
+                    f"{ADDED_NODES_MAX} nodes can join in one run; restart to add more"
+                )
+            before = len(self.nodes)
+            try:
+                [node] = await self._local.add()
+            finally:
+                self._added += len(self.nodes) - before
+            await self._moved()
+            primaries = await observations.primaries(node)
+            share = f"{sum(node.name in replicas for replicas in primaries)} of {len(primaries)}"
+            url = self.url(node.name)
+            said = f"{node.name} has joined at {url}, and is a primary of {share} partitions."
+            return self._record("add", said)
+
+    async def leave(self, nodes: str) -> str:
+        """Let nodes hand over their partitions and exit."""
+        async with self._turn():
+            names = [node.name for node in self._named(nodes)]
+            self._require_no_faults()
+            async with self._serving[0].client(observations.NOTICED_S_MAX) as client:
+                try:
+                    plan = await client.plan_changes({"leave": names})
+                except DynamoError as error:
+                    raise SettingError(f"{nodes} cannot leave: {error}") from error
+                await client.commit_plan(str(plan["plan"]))
+            await self._moved()
+            said = f"{','.join(names)} left, and {','.join(self.nodes)} now hold all partitions."
+            return self._record(f"leave {nodes}", said)
+
+    def _require_no_faults(self) -> None:
+        if faults := self.show().faults():
+            raise SettingError(
+                f"moving partitions needs all nodes and links ({'; '.join(faults)}):"
+                " run heal and start first"
+            )
+
+    async def _moved(self) -> None:
+        ON_CHANGE_APPLIED.get()()
+        try:
+            await self._local.settled()
+        except StartupError as error:
+            raise ClusterError(f"the change has begun and goes on, but {error}") from error
+        await self._noticed()
+
+    # -- helpers for all fault and repair methods ------------------------------------------------
+
+    @property
+    def _serving(self) -> list[NodeProcess]:
+        return [node for node in self.nodes.values() if node.state is ProcessState.SERVING]
+
+    def _named(self, *groups: str) -> list[NodeProcess]:
+        return [self.nodes[name] for group in parse_groups(groups, self.nodes) for name in group]
+
+    @asynccontextmanager
+    async def _turn(self, *, asks_nodes: bool = True) -> AsyncIterator[None]:
+        try:
+            async with asyncio.timeout(_LOCK_WAIT_S_MAX):
+                await self._lock.acquire()
+        except TimeoutError:
+            raise SettingError("earlier verbs are still under way; try again after them") from None
+        try:
+            await self._require_proxies()
+            if asks_nodes:  # `dynamo remove` may have changed the members meanwhile
+                await self._local.drop(await ask_removed(self._serving))
+            yield
+        finally:
+            self._lock.release()
+
+    async def _require_proxies(self) -> None:
+        try:
+            await self._mesh.states()
+        except MeshError as error:
+            raise ServerMissing(
+                f"the network between the nodes has failed ({error}); stop the cluster and start it"
+                " again, which keeps its data"
+            ) from error
+
+    def _record(self, words: str, said: str) -> str:
+        self.history.append((f"dynamo demo {words}".rstrip(), said))
+        self._say(f"{words.split()[0]}: {said}")
+        return said
+
+    async def _noticed(self) -> str:
+        ON_CHANGE_APPLIED.get()()
+        await observations.wait_until_clear(
+            lambda: observations.why_faults_unnoticed(self._serving, self.show())
+        )
+        return await self.describe()
+
+    async def _repaired(self, names: Collection[str]) -> str:
+        """Apply the remaining faults, and wait until all deliverable hints are delivered.
+
+        Returns one line that describes the faults, the hints and, if no split remains, the keys
+        with siblings.
+        """
+
+        async def why_undelivered() -> str:
+            for holder, target in await observations.hints_held(self._serving):
+                if self.show().expects_up(holder, target):
+                    return f"{holder} still holds hints for {target}"
+            return ""
+
+        try:
+            before = {node.pid: await observations.hints_delivered(node) for node in self._serving}
+        finally:
+            await self._follow(names)
+        described = await self._noticed()
+        await observations.wait_until_clear(why_undelivered)
+        delivered = 0
+        for node in self._serving:
+            delivered += await observations.hints_delivered(node) - before.get(node.pid, 0)
+        said = [described if self.show().faults() else "All nodes reach each other."]
+        said.append(f"{pluralize(delivered, 'hint was', 'hints were')} delivered.")
+        if waiting := (await observations.hints_held(self._serving)).total():
+            said.append(f"{pluralize(waiting, 'hint still waits', 'hints still wait')}.")
+        if len(self.show().sides) == 1:
+            said.append(await observations.conflicts(self._serving[0]))
+        return " ".join(said)

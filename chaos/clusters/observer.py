@@ -1,0 +1,252 @@
+"""Reads a cluster's figures, key locations and replicas, past the proxies.
+
+So the lab sees both sides of a split. `/admin/local` reads one node's disk and repairs nothing.
+"""
+
+import asyncio
+import base64
+import binascii
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
+from typing import Final, Self, TypeVar, cast
+
+from chaos.checkers.recordings.recording import (
+    HeldValue,
+    Placement,
+    ReplicaState,
+    in_region,
+    region_of,
+)
+from chaos.checkers.recordings.values import text_of
+from chaos.errors import ClusterError
+from dynamo.client.client import Client
+from dynamo.core.cluster.routing_table import decode_table
+from dynamo.credentials import NO_LOGIN, CredentialOptions
+from dynamo.errors import DynamoError
+
+ObjectKey = tuple[str, str, str]
+"""Bucket type, bucket, key."""
+
+_LOOK_S_MAX: Final = 2.0
+_DUMP_S_MAX: Final = 60.0
+_AT_ONCE: Final = 8  # requests to one node
+
+_T = TypeVar("_T")
+
+
+class Observer:
+    """A direct client of every node, for use inside `async with`."""
+
+    def __init__(self, urls: Mapping[str, str], login: CredentialOptions = NO_LOGIN) -> None:
+        """Name the nodes and where each serves HTTP itself."""
+        self._urls = dict(urls)
+        self._login = login
+        self._eyes: dict[str, Client] = {}
+        self._open = AsyncExitStack()
+
+    async def __aenter__(self) -> Self:
+        for node, url in self._urls.items():
+            client = Client([url], timeout_s=_LOOK_S_MAX, rest_s=0.0, **self._login)
+            self._eyes[node] = await self._open.enter_async_context(client)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._open.aclose()
+
+    async def figures(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
+        """The numbers in `/stats` of each node that answers, and how many nodes it sees `up`."""
+
+        async def of(node: str) -> dict[str, float]:
+            eye = self._eyes[node]
+            stats, up = await asyncio.gather(eye.stats(), self.up(node))
+            numbers = {
+                name: value
+                for name, value in stats.items()
+                if isinstance(value, int | float) and not isinstance(value, bool)
+            }
+            return numbers | {"up": len(up)}
+
+        return await self._of_each(nodes, of)
+
+    async def up(self, node: str) -> frozenset[str]:
+        """The members that a node takes to be up, itself included.
+
+        Raises:
+            DynamoError: it does not answer.
+        """
+        return await self._named(node, "opinion", "up")
+
+    async def members(self, node: str) -> frozenset[str]:
+        """The members that a node knows, up or down.
+
+        Raises:
+            DynamoError: it does not answer.
+        """
+        return await self._named(node, "state", "member")
+
+    async def _named(self, node: str, field: str, value: str) -> frozenset[str]:
+        report = await self._eyes[node].members()
+        members = cast("Sequence[Mapping[str, object]]", report["members"])
+        return frozenset(_names(node, [m for m in members if m[field] == value]))
+
+    async def replicas(self, node: str) -> Sequence[Sequence[str]]:
+        """The nodes that serve each partition, as a node sees it.
+
+        Raises:
+            ClusterError: it does not say.
+        """
+        try:
+            return decode_table(await self._eyes[node].placement()).replicas
+        except DynamoError as error:
+            raise ClusterError(f"{node} does not tell the placement: {error}") from error
+
+    async def locate(self, places: Iterable[ObjectKey], *nodes: str) -> tuple[Placement, ...]:
+        """Where objects belong, as the first of the nodes of each region sees it.
+
+        Raises:
+            ClusterError: one does not say.
+        """
+
+        async def of(place: ObjectKey) -> Placement:
+            bucket_type, bucket, key = place
+            primaries: tuple[str, ...] = ()
+            stand_ins: tuple[str, ...] = ()
+            for node in first_of_each(nodes):
+                found = await self._eyes[node].bucket(bucket, bucket_type=bucket_type).locate(key)
+                primaries += _names(node, found["primaries"])
+                stand_ins += _names(node, found["stand_ins"])
+            return Placement(bucket=bucket, key=key, primaries=primaries, stand_ins=stand_ins)
+
+        try:
+            return tuple(await _few_at_once(places, of))
+        except DynamoError as error:
+            raise ClusterError(f"the cluster does not say where keys belong: {error}") from error
+
+    async def dump(
+        self,
+        nodes: Sequence[str],
+        places: Sequence[ObjectKey],
+        primaries: Mapping[ObjectKey, Sequence[str]],
+    ) -> tuple[ReplicaState, ...]:
+        """What each of the nodes holds of each object.
+
+        Raises:
+            ClusterError: one does not say.
+        """
+
+        async def of_node(node: str) -> list[ReplicaState]:
+            return await _few_at_once(
+                places, lambda place: self._held(node, place, node in primaries[place])
+            )
+
+        try:
+            async with asyncio.timeout(_DUMP_S_MAX):
+                found = await asyncio.gather(*map(of_node, nodes))
+        except (DynamoError, TimeoutError) as error:
+            raise ClusterError(f"a node does not say what it holds: {error!r}") from error
+        return tuple(state for states in found for state in states)
+
+    async def divergent(
+        self, places: Iterable[ObjectKey], primaries: Mapping[ObjectKey, Sequence[str]]
+    ) -> int | None:
+        """How many of the objects differ between those of their primaries that answer."""
+
+        async def differs(place: ObjectKey) -> bool:
+            held = await self._of_each(primaries[place], lambda node: self._local(node, place))
+            return len({found["digest"] for found in held.values()}) > 1
+
+        with suppress(DynamoError):
+            return sum(await _few_at_once(places, differs))
+        return None
+
+    async def holders(self, place: ObjectKey, nodes: Iterable[str]) -> dict[str, tuple[bool, bool]]:
+        """For each node that answers: whether it has a copy of an object, and whether a hint."""
+        found = await self._of_each(nodes, lambda node: self._local(node, place))
+        return {node: (bool(one["digest"]), bool(one["hints"])) for node, one in found.items()}
+
+    async def all_equal(self, nodes: Sequence[str]) -> bool:
+        """Whether no hint or orphan is kept, and the hash trees of all replicas are equal."""
+        figures = await self.figures(nodes)
+        # `--node-command` may start a release that does not count orphans.
+        is_left = any(of["hints_held"] or of.get("orphan_partitions") for of in figures.values())
+        if is_left or len(figures) < len(nodes):
+            return False
+        return all([await self._has_equal_trees(node) for node in first_of_each(nodes)])
+
+    async def _has_equal_trees(self, node: str) -> bool:
+        with suppress(DynamoError):
+            report = await self._eyes[node].divergence(keys_max=1)
+            partitions = cast("Sequence[Mapping[str, object]]", report["partitions"])
+            return report["equal"] is True and not any(part["silent"] for part in partitions)
+        return False
+
+    async def _local(self, node: str, place: ObjectKey) -> Mapping[str, object]:
+        """A node's own report of an object."""
+        bucket_type, bucket, key = place
+        return await self._eyes[node].bucket(bucket, bucket_type=bucket_type).local(key)
+
+    async def _held(self, node: str, place: ObjectKey, primary: bool) -> ReplicaState:
+        _, bucket, key = place
+        found = await self._local(node, place)
+        values = cast("Sequence[Mapping[str, object]]", found["values"])
+        hints = cast("Sequence[Mapping[str, object]]", found["hints"])
+        return ReplicaState(
+            node=node,
+            bucket=bucket,
+            key=key,
+            primary=primary,
+            digest=cast("str | None", found["digest"]),
+            values=tuple(
+                HeldValue(
+                    text=_text(str(value["body_base64"]), str(value["content_type"])),
+                    deleted=value["deleted"] is True or value.get("expires_in_ms") == 0,
+                    modified_at_ms=cast("int", value["modified_at_ms"]),
+                )
+                for value in values
+            ),
+            hinted_for=tuple(str(hint["for"]) for hint in hints),
+        )
+
+    async def _of_each(
+        self, nodes: Iterable[str], of: Callable[[str], Awaitable[_T]]
+    ) -> dict[str, _T]:
+        """What `of` finds at each node that answers."""
+
+        async def one(node: str) -> tuple[str, _T] | None:
+            with suppress(DynamoError):
+                return node, await of(node)
+            return None
+
+        return dict(filter(None, await asyncio.gather(*map(one, nodes))))
+
+
+def first_of_each(nodes: Sequence[str]) -> list[str]:
+    """One node of each region."""
+    return sorted({region_of(node): node for node in reversed(nodes)}.values())
+
+
+def _names(asked: str, entries: object) -> tuple[str, ...]:
+    """The lab's names of the nodes that one of them has listed."""
+    listed = cast("Sequence[Mapping[str, object]]", entries)
+    return tuple(in_region(region_of(asked), str(entry["node"])) for entry in listed)
+
+
+def _text(body_base64: str, content_type: str) -> str:
+    try:
+        return text_of(base64.b64decode(body_base64), content_type)
+    except binascii.Error:
+        return f"not base64: {body_base64[:60]}"
+
+
+_S = TypeVar("_S")
+
+
+async def _few_at_once(items: Iterable[_S], of: Callable[[_S], Awaitable[_T]]) -> list[_T]:
+    """Apply `of` to each item, a few at a time. The results are in order."""
+    places = asyncio.Semaphore(_AT_ONCE)
+
+    async def one(item: _S) -> _T:
+        async with places:
+            return await of(item)
+
+    return list(await asyncio.gather(*map(one, items)))

@@ -1,0 +1,1 @@
+"""A proxy for each directed link between real nodes, served by Toxiproxy or the relay."""

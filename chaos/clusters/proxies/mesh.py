@@ -1,0 +1,297 @@
+"""The network of a cluster under test: a proxy for each directed link, and faults that compose.
+
+    async with Mesh(api, nodes, clients, clock_s=...) as mesh:
+        ... nodes dial mesh.peer_addresses(node), clients ask mesh.url(client, node)
+        edge = await mesh.cut("halves", split((["n1", "n2"], ["n3", "n4", "n5"])), CutKind.DROP)
+        edge = await mesh.heal("halves")
+
+Faults have names and can overlap. A link that two faults break heals when both have ended. After
+each change all proxies are read back, and any difference from the plan is a `MeshError`.
+"""
+
+import asyncio
+import secrets
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from types import TracebackType
+from typing import Final, NamedTuple, Self
+
+from chaos.checkers.recordings.recording import TimeBounds
+from chaos.clusters.host.ports import HOST, free_ports
+from chaos.clusters.proxies.toxiproxy.api import Api, task_group
+from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
+from chaos.clusters.proxies.toxiproxy.traffic import ByteCounter, open_connections
+from chaos.errors import MeshError, SettingError
+from chaos.faults.links import (
+    CutKind,
+    Direction,
+    Link,
+    LinkEffect,
+    LinkState,
+    Step,
+    after,
+    all_links,
+    cut,
+    state,
+    steps,
+)
+from dynamo.core.ids import Address, NodeId, is_node_id
+
+_FLUSH_S: Final = 0.1
+"""Time for stalled bytes to flow before the stall is removed."""
+
+_ROUNDS_MAX: Final = 4  # two are usual where a stall ends
+_PORT_TRIES: Final = 3
+
+
+class NodePorts(NamedTuple):
+    """A node's own ports, behind its proxies."""
+
+    node: NodeId
+    rpc_port: int
+    http_port: int
+
+
+class Route(NamedTuple):
+    """A link that leads to another `port` of its target, or is dialled at a given address."""
+
+    port: int
+    listen: Address | None = None
+
+
+class Mesh:
+    """Proxies between nodes, and between clients and nodes, on fixed ports.
+
+    Proxy names are unique, so several meshes can share a proxy server.
+
+    Attributes:
+        links: all links.
+        bypassed: links that dial the node directly, to test that the lab detects a leak.
+    """
+
+    def __init__(
+        self,
+        api: Api,
+        nodes: Sequence[NodePorts],
+        clients: Sequence[str] = (),
+        *,
+        clock_s: Callable[[], float],
+        bypassed: Collection[Link] = (),
+        routes: Mapping[Link, Route] | None = None,
+        avoid: Collection[int] = (),
+    ) -> None:
+        """Describe the proxies, without starting them.
+
+        `nodes` includes the nodes that will join later. `clock_s` gives the faults' timestamps. No
+        proxy listens on a port of `nodes`, or on a port in `avoid`.
+
+        Raises:
+            SettingError: a name is invalid or used twice, or a bypassed link does not exist.
+        """
+        self._ports = {node.node: node for node in nodes}
+        _require_names([node.node for node in nodes], clients)
+        self.links = all_links(self._ports, clients)
+        self.bypassed = frozenset(bypassed)
+        if not self.bypassed <= self.links:
+            raise SettingError(f"no such links: {_listed(self.bypassed - self.links)}")
+        self._api = api
+        self._taken = {*avoid, *(port for one in nodes for port in (one.rpc_port, one.http_port))}
+        self._routes = routes or {}
+        self._clock_s = clock_s
+        self._clients = frozenset(clients)
+        self._prefix = f"lab-{secrets.token_hex(4)}"
+        self._specs: dict[Link, ProxySpec] = {}
+        self._effects: dict[str, LinkEffect] = {}
+        self._one_at_a_time = asyncio.Lock()
+        self._carried = ByteCounter()
+
+    async def __aenter__(self) -> Self:
+        await self._create()
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        names, self._specs = [spec.name for spec in self._specs.values()], {}
+        try:
+            await self._api.delete(names)
+        except MeshError:
+            if exc is None:  # an earlier error is the more useful one
+                raise
+
+    async def _create(self) -> None:
+        for attempt in range(_PORT_TRIES):
+            ports = free_ports(len(self.links), avoid=self._taken)
+            specs = {
+                link: self._spec(link, port)
+                for link, port in zip(sorted(self.links), ports, strict=True)
+            }
+            try:
+                await self._api.populate(specs.values())
+            except MeshError as error:  # somebody may have taken a port in between
+                if "address already in use" not in str(error) or attempt == _PORT_TRIES - 1:
+                    raise
+            else:
+                self._specs = specs
+                return
+
+    def _spec(self, link: Link, port: int) -> ProxySpec:
+        node = self._ports[NodeId(link.target)]
+        usual = Route(node.http_port if link.source in self._clients else node.rpc_port)
+        upstream, listen = self._routes.get(link, usual)
+        name = f"{self._prefix}.{link.source}~{link.target}"
+        return ProxySpec(name, listen or Address(HOST, port), Address(HOST, upstream))
+
+    def peer_addresses(self, node: NodeId) -> dict[NodeId, Address]:
+        """The proxy addresses at which the node reaches the others."""
+        return {other: self.dialled(Link(node, other)) for other in self._ports if other != node}
+
+    def url(self, client: str, node: NodeId, scheme: str = "http") -> str:
+        """The proxy address at which the client reaches the node."""
+        return f"{scheme}://{self.dialled(Link(client, node))}"
+
+    def dialled(self, link: Link) -> Address:
+        """The address at which a link begins."""
+        spec = self._specs[link]
+        return spec.upstream if link in self.bypassed else spec.listen
+
+    @property
+    def node_links(self) -> frozenset[Link]:
+        """All links between nodes."""
+        return frozenset(link for link in self.links if link.source not in self._clients)
+
+    @property
+    def client_links(self) -> frozenset[Link]:
+        """All links of clients."""
+        return self.links - self.node_links
+
+    async def cut(self, name: str, ways: Iterable[Direction], kind: CutKind) -> TimeBounds:
+        """Let nothing pass on these ways, until `heal(name)`.
+
+        Raises:
+            SettingError: see `links.cut`.
+            MeshError: it did not come about.
+        """
+        return await self.apply(name, cut(frozenset(ways), kind, self.links))
+
+    async def apply(self, name: str, effect: LinkEffect) -> TimeBounds:
+        """Begin a fault, or replace the one of this name.
+
+        Raises:
+            SettingError: it is about links that do not exist.
+            MeshError: it did not come about.
+        """
+        if not effect.links <= self.links:
+            raise SettingError(f"no such links: {_listed(effect.links - self.links)}")
+        return await self._change(lambda: self._effects.update({name: effect}))
+
+    async def heal(self, name: str) -> TimeBounds:
+        """End a fault. Links that another fault also breaks stay broken.
+
+        Stalled bytes are delivered before this returns.
+
+        Raises:
+            SettingError: there is no such fault.
+            MeshError: it is not over.
+        """
+        if name not in self._effects:
+            raise SettingError(f"no fault {name!r} to heal, of {sorted(self._effects)}")
+        return await self._change(lambda: self._effects.pop(name))
+
+    async def reset(self) -> TimeBounds:
+        """End all faults.
+
+        Raises:
+            MeshError: they are not over.
+        """
+        return await self._change(self._effects.clear)
+
+    async def _change(self, edit: Callable[[], object]) -> TimeBounds:
+        async with self._one_at_a_time:
+            edit()
+            wanted = {link: state(link, self._effects.values()) for link in self._specs}
+            actual = await self._read()
+            edge, actual = await self._round(actual, wanted)
+            for _ in range(_ROUNDS_MAX):
+                if not _plan(actual, wanted):
+                    return edge
+                await asyncio.sleep(_FLUSH_S)
+                _, actual = await self._round(actual, wanted)
+        raise MeshError(f"links did not become what was meant: {_listed(_plan(actual, wanted))}")
+
+    async def _round(
+        self, actual: Mapping[Link, LinkState], wanted: Mapping[Link, LinkState]
+    ) -> tuple[TimeBounds, dict[Link, LinkState]]:
+        """Apply the next steps to all links at once. Returns the time and the new states."""
+        plan = _plan(actual, wanted)
+        from_s = self._clock_s()
+        async with task_group() as group:
+            for link, its_steps in plan.items():
+                group.create_task(self._apply_steps(link, its_steps))
+        edge = TimeBounds(from_s=from_s, until_s=self._clock_s())
+        seen = await self._read()
+        wrong = [link for link in seen if seen[link] != after(actual[link], plan.get(link, ()))]
+        if wrong:
+            raise MeshError(f"the server took changes and has others: {_listed(wrong)}")
+        return edge, seen
+
+    async def _apply_steps(self, link: Link, its_steps: Iterable[Step]) -> None:
+        for step in its_steps:
+            await self._api.apply(self._specs[link].name, step)
+
+    async def _read(self) -> dict[Link, LinkState]:
+        """The state of each link, read from the server."""
+        proxies = await self._api.proxies()
+        found = {link: proxies.get(spec.name) for link, spec in self._specs.items()}
+        states: dict[Link, LinkState] = {}
+        for link, proxy in found.items():
+            if proxy is None or proxy.spec != self._specs[link]:
+                raise MeshError(f"somebody else changed or removed the proxy of {link}")
+            states[link] = proxy.state
+        return states
+
+    async def states(self) -> dict[Link, LinkState]:
+        """The state of each link, read from the server.
+
+        Raises:
+            MeshError: it cannot be asked, or proxies are missing.
+        """
+        async with self._one_at_a_time:
+            return await self._read()
+
+    async def link_bytes(self) -> dict[str, int]:
+        """For each link, the bytes of replies that reached its source since the start.
+
+        A link on which this stands still carries no answers, however much is sent into it. Where
+        the system does not tell of open connections, only those count that have ended.
+
+        Raises:
+            MeshError: the server cannot be asked.
+        """
+        ended = await self._api.sent_bytes()
+        ports = {link: spec.listen.port for link, spec in self._specs.items()}
+        of_port = {ports[link]: ended.get(spec.name, 0) for link, spec in self._specs.items()}
+        carried = self._carried.update(open_connections(of_port), of_port)
+        return {str(link): carried[ports[link]] for link in sorted(ports)}
+
+
+def _plan(
+    actual: Mapping[Link, LinkState], wanted: Mapping[Link, LinkState]
+) -> dict[Link, tuple[Step, ...]]:
+    found = ((link, steps(actual[link], wanted[link])) for link in sorted(wanted))
+    return {link: its_steps for link, its_steps in found if its_steps}
+
+
+def _require_names(nodes: Sequence[str], clients: Sequence[str]) -> None:
+    names = [*nodes, *clients]
+    wrong = [name for name in names if not is_node_id(name)]
+    if wrong:
+        raise SettingError(f"these cannot name a node or client: {', '.join(wrong)}")
+    if len(set(names)) < len(names):
+        raise SettingError(f"a name is there twice: {', '.join(names)}")
+
+
+def _listed(links: Iterable[Link]) -> str:
+    return ", ".join(map(str, sorted(links)))

@@ -1,0 +1,36 @@
+"""The relay's process, which takes Toxiproxy's options and runs until it is killed."""
+
+import argparse
+import asyncio
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from chaos.clusters.proxies.relay.routes import Relay
+from chaos.clusters.proxies.toxiproxy.messages import ProxyJson
+from dynamo.net.open_files import raise_limit
+
+_OPEN_FILES: Final = 65_536  # the largest demo has 702 links, and two sockets for each connection
+
+
+async def _serve(host: str, port: int, proxies: list[ProxyJson]) -> None:
+    relay = Relay()
+    for proxy in proxies:
+        await relay.put_proxy(proxy)
+    runner = web.AppRunner(relay.application, access_log=None)
+    await runner.setup()
+    await web.TCPSite(runner, host, port).start()
+    await asyncio.Future()
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("-host", required=True, help="where the HTTP API listens")
+    parser.add_argument("-port", required=True, type=int)
+    parser.add_argument("-config", required=True, type=Path, help="the first proxies, in JSON")
+    options = parser.parse_args()
+    raise_limit(_OPEN_FILES)
+    first_proxies = msgspec.json.decode(options.config.read_bytes(), type=list[ProxyJson])
+    asyncio.run(_serve(options.host, options.port, first_proxies))

@@ -1,0 +1,195 @@
+"""Carries the bytes of one connection in both directions, and applies toxics to them.
+
+Each toxic has the effect that `faults/links.py` describes and `../probes.py` checks.
+"""
+
+import asyncio
+import random
+import socket
+import struct
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from chaos.faults.links import Stream, Toxic, ToxicKind
+from dynamo.core.ids import Address
+
+_CHUNK_BYTES_MAX: Final = 16 * 1024
+_CHUNKS_MAX: Final = 1024
+"""The chunks that may wait in each direction, as in Toxiproxy. Then the sender has to wait."""
+
+_CONNECT_S_MAX: Final = 10.0
+_LINGER_NEVER: Final = struct.pack("ii", 1, 0)  # closing such a socket sends a TCP reset
+
+
+class Toxics:
+    """The toxics of a proxy, which all its connections obey."""
+
+    def __init__(self) -> None:
+        self.by_name: dict[str, Toxic] = {}
+        self._changed = asyncio.Event()
+
+    def select(self, kind: ToxicKind, *streams: Stream) -> list[Mapping[str, int]]:
+        """The attributes of each toxic of this kind on these streams."""
+        toxics = self.by_name.values()
+        return [one.attributes for one in toxics if one.kind is kind and one.stream in streams]
+
+    def announce_change(self) -> None:
+        """Wake all that `wait_for_change`."""
+        self._changed.set()
+        self._changed.clear()
+
+    async def wait_for_change(self) -> None:
+        """Return when a toxic is added, changed or removed."""
+        await self._changed.wait()
+
+
+class Connection:
+    """A client's connection, and the one to the upstream server that belongs to it."""
+
+    def __init__(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, toxics: Toxics
+    ) -> None:
+        self._client = reader, writer
+        self._writers = [writer]
+        self._toxics = toxics
+
+    async def relay(self, upstream: Address) -> None:
+        """Carry bytes until both directions have ended, or the connection is broken."""
+        client_reader, client_writer = self._client
+        try:
+            async with asyncio.timeout(_CONNECT_S_MAX):
+                server_reader, server_writer = await asyncio.open_connection(*upstream)
+            self._writers.append(server_writer)
+            self._configure_sockets()
+            pipes = (
+                _Pipe(Stream.UPSTREAM, client_reader, server_writer, self._toxics),
+                _Pipe(Stream.DOWNSTREAM, server_reader, client_writer, self._toxics),
+            )
+            async with asyncio.TaskGroup() as tasks:
+                for pipe in pipes:
+                    tasks.create_task(pipe.receive())
+                tasks.create_task(self._fail_at_timeout())
+                await asyncio.wait([tasks.create_task(pipe.deliver()) for pipe in pipes])
+                raise ConnectionAbortedError  # cancels the other tasks
+        except* OSError:
+            pass  # both ends learn of it from `close`
+        finally:
+            self.close()
+
+    def close(self) -> None:
+        """Close both sockets at once. No further byte passes."""
+        for writer in self._writers:
+            writer.transport.abort()
+
+    def _configure_sockets(self) -> None:
+        for writer in self._writers:
+            # `drain` then waits until the kernel has all bytes, so `close` loses none of them.
+            writer.transport.set_write_buffer_limits(0)
+            if self._toxics.select(ToxicKind.RESET_PEER, *Stream):
+                endpoint = writer.get_extra_info("socket")
+                endpoint.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_NEVER)
+
+    async def _fail_at_timeout(self) -> None:
+        while True:
+            for toxic in self._toxics.select(ToxicKind.TIMEOUT, *Stream):
+                if toxic["timeout"]:
+                    await asyncio.sleep(toxic["timeout"] / 1000)
+                    raise ConnectionAbortedError
+            await self._toxics.wait_for_change()
+
+
+class _Chunk(NamedTuple):
+    """Bytes as they were read. `b""` is the end of the stream, and None its failure."""
+
+    content: bytes | None
+    read_at_s: float
+
+
+class _Pipe:
+    """One direction of a connection. It reads ahead, so that a latency does not limit its rate."""
+
+    def __init__(
+        self,
+        stream: Stream,
+        source: asyncio.StreamReader,
+        target: asyncio.StreamWriter,
+        toxics: Toxics,
+    ) -> None:
+        self._stream, self._source, self._target, self._toxics = stream, source, target, toxics
+        self._chunks = asyncio.Queue[_Chunk](_CHUNKS_MAX)
+        self._limited_bytes = 0
+
+    async def receive(self) -> None:
+        """Queue all that the source sends, and how it ends."""
+        try:
+            while content := await self._source.read(_CHUNK_BYTES_MAX):
+                await self._chunks.put(_Chunk(content, time.monotonic()))
+        except OSError:
+            await self._chunks.put(_Chunk(None, time.monotonic()))
+        else:
+            await self._chunks.put(_Chunk(b"", time.monotonic()))
+
+    async def deliver(self) -> None:
+        """Pass on the queued chunks, until the source has ended or the target is gone.
+
+        The other direction goes on in both cases, since a reply may still be on its way.
+
+        Raises:
+            ConnectionAbortedError: the source failed, or a toxic ends the connection.
+        """
+        while not self._target.is_closing():
+            content, read_at_s = await self._chunks.get()
+            await self._wait_out_latency(read_at_s)
+            for toxic in self._select(ToxicKind.RESET_PEER):
+                await asyncio.sleep(toxic["timeout"] / 1000)
+                raise ConnectionAbortedError
+            if content is None:
+                raise ConnectionAbortedError
+            if not content:
+                with suppress(OSError):
+                    self._target.write_eof()
+                return
+            if not self._select(ToxicKind.TIMEOUT):
+                await self._send_within_limit(content)
+
+    async def _wait_out_latency(self, read_at_s: float) -> None:
+        with suppress(TimeoutError):
+            while toxics := self._select(ToxicKind.LATENCY):
+                latency_ms = sum(toxic["latency"] + _vary(toxic["jitter"]) for toxic in toxics)
+                async with asyncio.timeout(read_at_s + latency_ms / 1000 - time.monotonic()):
+                    await self._toxics.wait_for_change()
+
+    async def _send_within_limit(self, content: bytes) -> None:
+        limits = [toxic["bytes"] for toxic in self._select(ToxicKind.LIMIT_DATA)]
+        if not limits:
+            await self._send(content)
+            return
+        await self._send(content[: max(0, min(limits) - self._limited_bytes)])
+        self._limited_bytes += len(content)
+        if self._limited_bytes >= min(limits):
+            raise ConnectionAbortedError
+
+    async def _send(self, content: bytes) -> None:
+        while content and not self._target.is_closing():
+            size, pause_s = len(content), 0.0
+            for toxic in self._select(ToxicKind.SLICER):
+                size = min(size, toxic["average_size"] + _vary(toxic["size_variation"]))
+                pause_s += toxic["delay"] / 1_000_000
+            for toxic in self._select(ToxicKind.BANDWIDTH):
+                size = min(size, toxic["rate"] * 100)  # what passes in 0.1 s
+                pause_s += size / (toxic["rate"] * 1000)
+            if pause_s:
+                await asyncio.sleep(pause_s)
+            self._target.write(content[:size])
+            content = content[size:]
+            with suppress(OSError):
+                await self._target.drain()
+
+    def _select(self, kind: ToxicKind) -> list[Mapping[str, int]]:
+        return self._toxics.select(kind, self._stream)
+
+
+def _vary(most: int) -> int:
+    return random.randint(-most, most)

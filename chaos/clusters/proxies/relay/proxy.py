@@ -1,0 +1,70 @@
+"""One proxy of the relay: a listening port, its toxics, and its connections."""
+
+import asyncio
+from typing import Final
+
+from chaos.clusters.proxies.relay.connection import Connection, Toxics
+from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
+from chaos.faults.links import LinkState, Toxic, ToxicKind
+
+_BACKLOG: Final = 1024
+
+
+class Proxy:
+    """Relays the connections that come in at `spec.listen` to `spec.upstream`, once enabled."""
+
+    def __init__(self, spec: ProxySpec) -> None:
+        self.spec = spec
+        self._toxics = Toxics()
+        self._listener: asyncio.Server | None = None
+        self._connections: dict[asyncio.Task[None], Connection] = {}
+
+    @property
+    def state(self) -> LinkState:
+        """Whether it is enabled, and its toxics."""
+        return LinkState(enabled=self._listener is not None, toxics=dict(self._toxics.by_name))
+
+    async def enable(self) -> None:
+        """Accept connections.
+
+        Raises:
+            OSError: the port is taken.
+        """
+        if self._listener is None:
+            host, port = self.spec.listen
+            self._listener = await asyncio.start_server(self._accept, host, port, backlog=_BACKLOG)
+
+    async def disable(self) -> None:
+        """Close all connections, and refuse new ones."""
+        listener, self._listener = self._listener, None
+        if listener is not None:
+            listener.close()
+        await self._close_connections()
+
+    def set_toxic(self, name: str, toxic: Toxic) -> None:
+        """Add or replace a toxic, also for the connections that are open."""
+        self._toxics.by_name[name] = toxic
+        self._toxics.announce_change()
+
+    async def remove_toxic(self, name: str) -> None:
+        """Remove a toxic. If it dropped bytes, no connection goes on behind that gap."""
+        toxic = self._toxics.by_name.pop(name)
+        self._toxics.announce_change()
+        if toxic.kind is ToxicKind.TIMEOUT:
+            await self._close_connections()
+
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connection = Connection(reader, writer, self._toxics)
+        if self._listener is None:  # it was accepted just before `disable`
+            connection.close()
+            return
+        task = asyncio.create_task(connection.relay(self.spec.upstream))
+        self._connections[task] = connection
+        task.add_done_callback(self._connections.pop)
+
+    async def _close_connections(self) -> None:
+        for task, connection in self._connections.items():
+            connection.close()
+            task.cancel()
+        if self._connections:
+            await asyncio.wait(self._connections)

@@ -1,0 +1,225 @@
+"""An asynchronous client of Toxiproxy, with a deadline and a checked answer for every call.
+
+It wraps `toxiproxy-python`, which by itself has no timeout, takes a 500 for success, caches stale
+state, cannot change a toxic, and uses the environment's HTTP proxy. That library keeps the server's
+address in a class, so each `Api` makes its own subclass.
+"""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
+from typing import Final, NamedTuple, Protocol, Self, TypeVar, cast
+
+import msgspec
+from toxiproxy.api import APIConsumer
+from toxiproxy.exceptions import InvalidToxic, NotFound, ProxyExists
+
+from chaos.clusters.proxies.toxiproxy.messages import ProxyJson, ProxySpec, ToxicJson, VersionJson
+from chaos.errors import MeshError
+from chaos.faults.links import AddToxic, ChangeToxic, Enable, LinkState, RemoveToxic, Step
+from dynamo.core.ids import Address
+
+CALL_S_MAX: Final = 15.0
+"""Removing a toxic takes 10 s if its peer has stopped reading, and then succeeds."""
+
+_THREADS_MAX: Final = 8
+
+_NAME: Final = re.compile(r"[a-z0-9._~-]+")  # they become parts of paths, and are not quoted there
+
+# The counters are of connections that have ended: there is nothing yet of those that are open.
+_SENT: Final = re.compile(
+    r'^toxiproxy_proxy_sent_bytes_total\{direction="downstream",.*?proxy="([^"]+)".*?\} (\S+)$',
+    re.MULTILINE,
+)
+
+_T = TypeVar("_T")
+
+
+class ProxyState(NamedTuple):
+    """A proxy as the server reports it."""
+
+    spec: ProxySpec
+    state: LinkState
+
+
+class _Response(Protocol):
+    """What is needed of a response of `requests`."""
+
+    status_code: int
+    content: bytes
+    text: str
+
+
+class Api:
+    """A client of the proxy server at `address`. Closing it leaves the server running.
+
+    Every method raises `MeshError` if the server is unreachable, too slow, or refuses.
+    """
+
+    def __init__(
+        self, address: Address, *, name: str = "Toxiproxy", call_s_max: float = CALL_S_MAX
+    ) -> None:
+        """`name` is what errors call the server, which may also be the built-in relay."""
+        self._name = name
+        self.address = address
+        self._call_s_max = call_s_max
+        self._consumer = cast(
+            "type[APIConsumer]",
+            type("Consumer", (APIConsumer,), {"host": address.host, "port": address.port}),
+        )
+        # Its own pool, so that a hanging call cannot block the threads that resolve names.
+        self._threads = ThreadPoolExecutor(_THREADS_MAX, thread_name_prefix="toxiproxy")
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Take no more calls; those under way end by their deadline."""
+        self._threads.shutdown(wait=False, cancel_futures=True)
+
+    async def version(self) -> str:
+        """The server's version; `git` if it was built by `go install`."""
+        return _decoded(await self._get("/version"), VersionJson).version
+
+    async def proxies(self) -> dict[str, ProxyState]:
+        """All proxies, of others as well, with their toxics."""
+        found = _decoded(await self._get("/proxies"), dict[str, ProxyJson])
+        return {name: ProxyState(proxy.spec, proxy.state) for name, proxy in found.items()}
+
+    async def populate(self, specs: Collection[ProxySpec]) -> None:
+        """Make proxies, all in one call; all or none of them are there afterwards.
+
+        One of the same name is replaced only if it differs, and keeps its toxics otherwise.
+        """
+        for spec in specs:
+            _require_name(spec.name)
+        try:
+            await self._post(
+                "/populate", [ProxyJson.from_spec(spec, LinkState()) for spec in specs]
+            )
+        except MeshError:
+            # It stops at the first that fails, and keeps those before.
+            await self.delete({spec.name for spec in specs} & (await self.proxies()).keys())
+            raise
+
+    async def create(self, spec: ProxySpec) -> None:
+        """Make a proxy, open and without toxics, in place of one of that name if there is one."""
+        _require_name(spec.name)
+        if spec.name in await self.proxies():
+            await self.delete([spec.name])
+        await self._post("/proxies", ProxyJson.from_spec(spec, LinkState()))
+
+    async def delete(self, names: Iterable[str]) -> None:
+        """Remove proxies, with all their connections; those that are gone already are no error."""
+        async with task_group() as group:
+            for name in sorted(names):
+                group.create_task(self._remove(name))
+
+    async def _remove(self, name: str) -> None:
+        with suppress(_NotThere):
+            await self._delete(f"/proxies/{name}")
+
+    async def apply(self, proxy: str, step: Step) -> None:
+        """Change one thing of a proxy."""
+        home = f"/proxies/{proxy}"
+        match step:
+            case Enable(enabled):
+                await self._post(home, {"enabled": enabled})
+            case AddToxic(name, toxic):
+                _require_name(name)
+                await self._post(f"{home}/toxics", ToxicJson.from_toxic(name, toxic))
+            case ChangeToxic(name, toxic):
+                await self._post(f"{home}/toxics/{name}", ToxicJson.from_toxic(name, toxic))
+            case RemoveToxic(name):
+                await self._delete(f"{home}/toxics/{name}")
+
+    async def sent_bytes(self) -> dict[str, int]:
+        """For each proxy, the bytes of replies on connections that have ended, since it started.
+
+        {} if the server was not started with `-proxy-metrics`.
+        """
+        try:
+            text = (await self._get("/metrics")).decode()
+        except _NotThere:
+            return {}
+        return {name: int(float(number)) for name, number in _SENT.findall(text)}
+
+    async def _get(self, path: str) -> bytes:
+        return await self._call(f"GET {path}", lambda: self._consumer.get(path, **self._options))
+
+    async def _post(self, path: str, body: object) -> None:
+        options = self._options | {"json": msgspec.to_builtins(body)}
+        await self._call(f"POST {path}", lambda: self._consumer.post(path, **options))
+
+    async def _delete(self, path: str) -> None:
+        await self._call(f"DELETE {path}", lambda: self._consumer.delete(path, **self._options))
+
+    @property
+    def _options(self) -> dict[str, object]:
+        """Options for `requests`: a timeout, and no HTTP proxy."""
+        return {"timeout": self._call_s_max, "proxies": {"http": None, "all": None}}
+
+    async def _call(self, what: str, call: Callable[[], _Response]) -> bytes:
+        said = f"{self._name} at {self.address}, {what}"
+        loop = asyncio.get_running_loop()
+        try:
+            # The library's own timeout starts anew with each byte that trickles in.
+            async with asyncio.timeout(self._call_s_max):
+                response = await loop.run_in_executor(self._threads, call)
+        except NotFound as error:
+            raise _NotThere(f"{said}: {_words(error)}") from None
+        except (ProxyExists, InvalidToxic) as error:
+            raise MeshError(f"{said}: {_words(error)}") from None
+        except TimeoutError:
+            raise MeshError(f"{said}: no answer in {self._call_s_max:g} s") from None
+        except OSError as error:  # all errors of `requests` are
+            raise MeshError(f"{said}: {_reason(error)}") from None
+        if not 200 <= response.status_code < 300:
+            raise MeshError(f"{said}: {response.status_code}, {response.text.strip()}")
+        return response.content
+
+
+class _NotThere(MeshError):
+    """404."""
+
+
+@asynccontextmanager
+async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
+    """A task group that fails with its first error as it is, not with a group of errors."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            yield group
+    except BaseExceptionGroup as errors:
+        first: BaseException = errors
+        while isinstance(first, BaseExceptionGroup):
+            first = first.exceptions[0]
+        raise first from None
+
+
+def _require_name(name: str) -> None:
+    if _NAME.fullmatch(name) is None:
+        raise MeshError(f"{name!r} cannot name a proxy or toxic: a-z 0-9 . _ ~ - may be in it")
+
+
+def _decoded(content: bytes, kind: type[_T]) -> _T:
+    try:
+        return msgspec.json.decode(content, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise MeshError(f"this is no answer of Toxiproxy: {content[:80]!r} ({error})") from None
+
+
+def _words(error: Exception) -> str:
+    """The server's message, from an exception that holds the body of its reply."""
+    body = error.args[0] if error.args else b""
+    return body.decode(errors="replace").strip() if isinstance(body, bytes) else str(body)
+
+
+def _reason(error: OSError) -> str:
+    text = str(error)
+    known = {"refused": "it is not there", "timed out": "no answer in time"}
+    return next((said for part, said in known.items() if part in text.lower()), text)

@@ -1,0 +1,217 @@
+"""Finds a Toxiproxy server on this machine, or installs one.
+
+The search order is `$TOXIPROXY_BIN`, each directory of PATH, the cache, and a running server at
+`$TOXIPROXY_URL` or the default address. A place whose server does not work is named with its
+reason, and the next is tried. Each installation works in its own directory and renames the result,
+so several may run at once.
+"""
+
+import asyncio
+import itertools
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from chaos.clusters.host.cache import cache_directory
+from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.toxiproxy.installers import (
+    BINARY_NAME,
+    Route,
+    RouteFailed,
+    default_routes,
+    run_program,
+)
+from chaos.clusters.proxies.toxiproxy.server import VERSION, ToxiproxyServer
+from chaos.errors import LabError, MeshError, ServerMissing, SettingError
+from dynamo.core.ids import Address
+
+Say = Callable[[str], None]
+"""Takes progress messages."""
+
+DEFAULT_URL: Final = "http://127.0.0.1:8474"
+
+_VERSION_MIN: Final = (2, 7)  # the first that tells its version in JSON
+
+_PROGRESS_S: Final = 10
+_RUNNING_S_MAX: Final = 1.0
+_VERSION_S_MAX: Final = 5.0
+
+HOW_TO_GET: Final = (
+    f"install Go 1.23 or later and run this again; or put Toxiproxy {VERSION} (`brew install"
+    " toxiproxy`, or a binary from github.com/Shopify/toxiproxy/releases) into PATH as"
+    f" `{BINARY_NAME}`, or name it in $TOXIPROXY_BIN"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Found:
+    """A `binary` to start, or the address of a `running` server, and `how` it was found."""
+
+    how: str
+    binary: Path | None = None
+    running: Address | None = None
+
+    @property
+    def where(self) -> str:
+        return str(self.binary or self.running)
+
+
+def cached_path(environment: Mapping[str, str] = os.environ) -> Path:
+    """Where an installed server is kept.
+
+    Raises:
+        SettingError: there is no cache.
+    """
+    return cache_directory(environment) / f"{BINARY_NAME}-{VERSION}"
+
+
+async def find(say: Say, environment: Mapping[str, str] = os.environ) -> Found | None:
+    """The first installed or running server that works; None if there is none."""
+    for found in _candidates(say, environment):
+        try:
+            await _check(found)
+        except (RouteFailed, MeshError, OSError) as error:
+            if found.binary or environment.get("TOXIPROXY_URL"):  # the default is only a guess
+                say(f"skipping the Toxiproxy {found.how} ({found.where}): {error}")
+        else:
+            return found
+    return None
+
+
+def _candidates(say: Say, environment: Mapping[str, str]) -> Iterator[Found]:
+    if named := environment.get("TOXIPROXY_BIN"):
+        if program := shutil.which(named):
+            yield Found(how="named by $TOXIPROXY_BIN", binary=Path(program).absolute())
+        else:
+            say(f"skipping $TOXIPROXY_BIN: {named} is no program")
+    for directory in dict.fromkeys(environment.get("PATH", "").split(os.pathsep)):
+        if program := shutil.which(BINARY_NAME, path=directory):
+            yield Found(how="found in PATH", binary=Path(program).absolute())
+    try:
+        if os.path.lexists(cached := cached_path(environment)):
+            yield Found(how="kept in the cache", binary=cached.absolute())
+    except SettingError as error:
+        say(f"skipping the cache: {error}")
+    url = environment.get("TOXIPROXY_URL") or DEFAULT_URL
+    try:
+        parts = urlsplit(url if "//" in url else f"//{url}")
+        address = Address(parts.hostname or "127.0.0.1", parts.port or 8474)
+    except ValueError as error:
+        say(f"skipping $TOXIPROXY_URL: {url} is no address ({error})")
+    else:
+        how = "running at the default address" if url == DEFAULT_URL else "named by $TOXIPROXY_URL"
+        yield Found(how=how, running=address)
+
+
+async def _check(found: Found) -> None:
+    """Raise unless the server is new enough, starts, and answers."""
+    if found.running is not None:
+        async with Api(found.running, call_s_max=_RUNNING_S_MAX) as api:
+            await api.version()
+        return
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        said = await run_program(
+            found.where, "-version", silence_s_max=_VERSION_S_MAX, cwd=directory
+        )
+        version = re.search(r"(\d+)\.(\d+)\S*", said)  # one that Go built says `git`
+        if version and (int(version[1]), int(version[2])) < _VERSION_MIN:
+            needed = ".".join(map(str, _VERSION_MIN))
+            raise RouteFailed(f"it is version {version[0]}, and {needed} or later is needed")
+        async with serving(found, directory):
+            pass
+
+
+async def find_or_get(
+    say: Say,
+    environment: Mapping[str, str] = os.environ,
+    routes: Sequence[Route] | None = None,
+) -> Found:
+    """Find a server, or install one by the first of `routes` that works.
+
+    Raises:
+        ServerMissing: every place and route failed; the text says why, and what to do.
+    """
+    failures: list[str] = []
+
+    def note_failure(line: str) -> None:
+        failures.append(line)
+        say(line)
+
+    if found := await find(note_failure, environment):
+        return found
+    say(f"no usable Toxiproxy in PATH or in the cache: getting {VERSION}")
+    try:
+        cached = cached_path(environment)
+        cached.parent.mkdir(parents=True, exist_ok=True)
+        tempfile.TemporaryFile(dir=cached.parent).close()
+    except (LabError, OSError) as error:
+        note_failure(f"cannot write to the cache: {error}")
+    else:
+        for route in default_routes() if routes is None else routes:
+            try:
+                await _install(say, route, cached)
+            except (RouteFailed, MeshError, OSError) as error:
+                note_failure(f"{route.name}: {error}")
+            else:
+                return Found(how="got just now, kept in the cache", binary=cached)
+    raise ServerMissing(
+        f"Toxiproxy {VERSION} is needed and cannot be had: {HOW_TO_GET}."
+        f" Tried: {'; '.join(failures) or 'nothing'}."
+    )
+
+
+async def _install(say: Say, route: Route, destination: Path) -> None:
+    """Get a server by this route, see that it runs, and put it in its place."""
+    say(f"trying {route.name}")
+    progress = asyncio.create_task(_report_progress(say))
+    try:
+        with tempfile.TemporaryDirectory(
+            dir=destination.parent, prefix="getting-", ignore_cleanup_errors=True
+        ) as directory:
+            made = await route.get(Path(directory))
+            made.chmod(0o755)
+            async with ToxiproxyServer(made, Path(directory)) as server:
+                if server.version != VERSION:
+                    raise RouteFailed(f"it says it is version {server.version}")
+            made.replace(destination)
+    finally:
+        progress.cancel()
+    say(f"got it by {route.name}: {destination}")
+
+
+async def _report_progress(say: Say) -> None:
+    for waited_s in itertools.count(_PROGRESS_S, _PROGRESS_S):
+        await asyncio.sleep(_PROGRESS_S)
+        say(f"  {waited_s} s so far; this happens once, and a build takes about a minute")
+
+
+@asynccontextmanager
+async def toxiproxy(directory: Path, say: Say) -> AsyncIterator[tuple[Api, str]]:
+    """A server and its version. One that is started here logs into `directory`.
+
+    Raises:
+        ServerMissing: there is none.
+        MeshError: it does not start.
+    """
+    async with serving(await find_or_get(say), directory) as server:
+        yield server
+
+
+@asynccontextmanager
+async def serving(found: Found, directory: Path) -> AsyncIterator[tuple[Api, str]]:
+    """Start the server that was found, or connect to it if it runs already."""
+    if found.binary is not None:
+        async with ToxiproxyServer(found.binary, directory) as server:
+            yield server.api, server.version
+    else:
+        assert found.running is not None
+        async with Api(found.running) as api:
+            yield api, await api.version()

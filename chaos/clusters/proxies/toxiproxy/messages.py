@@ -1,0 +1,79 @@
+"""Proxies and toxics as Toxiproxy's HTTP API writes them in JSON."""
+
+from typing import NamedTuple, Self
+
+import msgspec
+
+from chaos.faults.links import LinkState, Stream, Toxic, ToxicKind
+from dynamo.core.ids import Address
+
+
+class ProxySpec(NamedTuple):
+    """A proxy to be made."""
+
+    name: str
+    listen: Address
+    upstream: Address
+
+
+class ToxicJson(msgspec.Struct, frozen=True, kw_only=True):
+    """A toxic and its name."""
+
+    name: str
+    type: ToxicKind
+    stream: Stream
+    toxicity: float = 1.0
+    attributes: dict[str, int]
+
+    @classmethod
+    def from_toxic(cls, name: str, toxic: Toxic) -> Self:
+        """A toxic that affects every connection."""
+        attributes = dict(toxic.attributes)
+        return cls(name=name, type=toxic.kind, stream=toxic.stream, attributes=attributes)
+
+    @property
+    def toxic(self) -> Toxic:
+        """The toxic without its name."""
+        return Toxic(kind=self.type, stream=self.stream, attributes=self.attributes)
+
+
+class ProxyJson(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A proxy and its state."""
+
+    name: str
+    listen: str
+    upstream: str
+    enabled: bool
+    toxics: list[ToxicJson] = []
+
+    @classmethod
+    def from_spec(cls, spec: ProxySpec, state: LinkState) -> Self:
+        """The proxy that has this state."""
+        return cls(
+            name=spec.name,
+            listen=str(spec.listen),
+            upstream=str(spec.upstream),
+            enabled=state.enabled,
+            toxics=[ToxicJson.from_toxic(name, toxic) for name, toxic in state.toxics.items()],
+        )
+
+    @property
+    def spec(self) -> ProxySpec:
+        """Its name and addresses."""
+        return ProxySpec(self.name, _parse_address(self.listen), _parse_address(self.upstream))
+
+    @property
+    def state(self) -> LinkState:
+        """Whether it is enabled, and its toxics."""
+        return LinkState(enabled=self.enabled, toxics={one.name: one.toxic for one in self.toxics})
+
+
+class VersionJson(msgspec.Struct, frozen=True, kw_only=True):
+    """The version of the server."""
+
+    version: str
+
+
+def _parse_address(text: str) -> Address:
+    host, _, port = text.rpartition(":")
+    return Address(host.strip("[]"), int(port) if port.isdecimal() else 0)

@@ -1,0 +1,162 @@
+"""Starts a process so that its power can be cut, and takes from its files what it did not sync.
+
+    command = watched(COMMAND, data_dir, copies)
+    ...  # a process runs by this command, and is killed
+    lost = roll_back(data_dir, copies)
+
+`power_cut.c` is loaded into the process. It keeps a copy of what is on the disk for each file that
+the process writes, and has the argument why the copies are right. Processes may share a directory
+of copies, and a later life of a process goes on with it.
+
+Everything that was not synced is lost. A real power cut may spare any part of it. Not rolled back:
+
+* Directories. A file that was never synced is there, and empty. Renamed and deleted files stay so
+  even if their directory was not synced.
+* Files that are mapped to be written (MAP_SHARED), as LMDB's lock file is. A store that writes its
+  data through such a map seems to lose nothing.
+* What a program writes through C's `fopen`, or without the C library, as Go does.
+
+A process must not
+
+* write a file with `splice`, `io_uring` or `libaio`, or together with another process: what it then
+  syncs may seem lost;
+* close descriptors that it did not open, as some daemons do at their start.
+"""
+
+import hashlib
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from chaos.clusters.host.cache import cache_directory
+from chaos.errors import PowerError
+
+_SOURCE: Final = Path(__file__).with_suffix(".c")
+_OPTIONS: Final = ("-shared", "-fPIC", "-O2", "-pthread", "-U_FORTIFY_SOURCE")
+_BUILD_S_MAX: Final = 60.0  # 0.2 s is usual
+
+_COPY: Final = re.compile(r"\d+-\d+")  # device and inode number of the file
+_UNFINISHED: Final = re.compile(r"\d+-\d+\.new")  # a copy that the process was killed in
+
+
+def watched(command: Sequence[str], data_dir: Path, copies: Path) -> tuple[str, ...]:
+    """The command that runs another one so that `roll_back` can undo what it did not sync.
+
+    Args:
+        command: of one process or of several.
+        data_dir: the directory whose files are watched. It need not exist yet.
+        copies: the directory for the copies, made if it is missing.
+
+    Raises:
+        PowerError: this machine cannot do it.
+    """
+    preloaded = library(cache_directory())
+    copies.mkdir(parents=True, exist_ok=True)
+    return (
+        "env",
+        f"LD_PRELOAD={preloaded}",
+        f"UNSYNCED_DATA={data_dir.resolve()}",
+        f"UNSYNCED_COPIES={copies.resolve()}",
+        *command,
+    )
+
+
+def library(directory: Path) -> Path:
+    """The library that is preloaded; built in `directory` if it is not there.
+
+    Raises:
+        PowerError: it cannot be built, or not be loaded from there.
+    """
+    if sys.platform != "linux":
+        raise PowerError("the power of a node can be cut on Linux only")
+    if re.search(r"[\s:]", str(directory)):
+        raise PowerError(
+            f"LD_PRELOAD takes no space or colon, and {directory} has one:"
+            " name another directory in $XDG_CACHE_HOME"
+        )
+    version = hashlib.sha256(_SOURCE.read_bytes()).hexdigest()[:16]
+    built = directory / f"unsynced-{version}.so"
+    if not built.exists():
+        directory.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=directory, prefix="building-") as own:
+            _compile(Path(own) / built.name).replace(built)
+    return built
+
+
+def _compile(target: Path) -> Path:
+    compiler = shutil.which("cc")
+    if compiler is None:
+        raise PowerError(
+            "cutting the power of a node needs a C compiler, and there is no `cc` in PATH:"
+            " install one (on Debian and Ubuntu: apt install gcc libc6-dev)"
+        )
+    try:
+        subprocess.run(
+            [compiler, *_OPTIONS, "-o", str(target), str(_SOURCE)],
+            check=True,
+            capture_output=True,
+            text=True,
+            timeout=_BUILD_S_MAX,
+        )
+    except subprocess.CalledProcessError as error:
+        raise PowerError(
+            f"{compiler} cannot build {_SOURCE}; it needs glibc's headers"
+            f" (on Debian and Ubuntu: apt install libc6-dev). It says: {error.stderr.strip()}"
+        ) from None
+    except subprocess.TimeoutExpired:
+        raise PowerError(f"{compiler} takes longer than {_BUILD_S_MAX:g} s") from None
+    return target
+
+
+def roll_back(data_dir: Path, copies: Path) -> list[Path]:
+    """Give the files of a dead process the content that they have on the disk.
+
+    To do it again changes nothing. The copies stay, for the next life of the process.
+
+    Args:
+        data_dir: the directory that was watched, or the part of it that belongs to the process.
+        copies: the directory with the copies.
+
+    Returns:
+        The files that lost something.
+
+    Raises:
+        PowerError: `copies` holds something else, or nothing of this process. Nothing is changed.
+    """
+    copy_of = _numbered(copies)
+    files = [path for path in data_dir.rglob("*") if path.is_file() and not path.is_symlink()]
+    pairs = [(path, copy_of[name]) for path in files if (name := _name(path)) in copy_of]
+    if not pairs:
+        raise PowerError(
+            f"{copies} has no copy of a file in {data_dir}: the process wrote none,"
+            " or the library was not loaded into it; its log says why"
+        )
+    return [path for path, copy in pairs if _replaced(path, copy.read_bytes())]
+
+
+def _numbered(copies: Path) -> dict[str, Path]:
+    if not copies.is_dir():
+        raise PowerError(f"there is no directory {copies}")
+    found = {path.name: path for path in copies.iterdir() if not _UNFINISHED.fullmatch(path.name)}
+    for name in found:
+        if not _COPY.fullmatch(name):
+            raise PowerError(f"{copies} is no directory of copies: it holds {name}")
+    return found
+
+
+def _name(path: Path) -> str:
+    status = path.stat()
+    return f"{status.st_dev}-{status.st_ino}"
+
+
+def _replaced(path: Path, content: bytes) -> bool:
+    """Whether the file had to be changed. It stays the same inode."""
+    if path.read_bytes() == content:
+        return False
+    path.write_bytes(content)
+    return True

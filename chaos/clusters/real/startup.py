@@ -1,0 +1,133 @@
+"""Starts a local cluster whose nodes reach each other through proxies."""
+
+import asyncio
+import shutil
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from chaos.clusters.proxies.choice import run_proxy_server
+from chaos.clusters.proxies.mesh import Mesh, NodePorts, Route
+from chaos.clusters.proxies.toxiproxy.install import Say
+from chaos.clusters.real.forked import forked_nodes
+from chaos.errors import SettingError
+from chaos.faults.links import Link
+from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.core.ids import NodeId
+from dynamo.local.cluster import REDIS_PORT_OFFSET, RPC_PORT_OFFSET, LocalCluster
+from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, number_of
+from dynamo.local.node_process import NodeProcess
+from dynamo.local_clusters import HISTORY
+from dynamo.settings import Settings
+
+NODES_MAX: Final = 20
+"""The largest cluster that can be started, since the number of proxies grows quadratically."""
+
+ADDED_NODES_MAX: Final = 7
+"""How many nodes can be added while the cluster runs. Their proxies are created in advance, because
+a node reads its peers' proxy addresses only when it starts."""
+
+_SETTINGS: Final = Settings(
+    cluster=ClusterConfig(partitions=64, bucket_defaults={"allow_mult": True}),
+    node=NodeConfig(node_id=NodeId("n1"), data_dir=Path(DATA), handoff_interval_s=0.5),
+)
+"""The settings of a new demo cluster: few enough partitions to draw the ring, buckets that keep
+siblings, and prompt hinted handoff."""
+
+_TEST_SETTINGS: Final = Settings(
+    cluster=ClusterConfig(partitions=64), node=replace(_SETTINGS.node, anti_entropy_interval_s=1.0)
+)
+"""The settings of a test cluster. Buckets keep the defaults that they have in production."""
+
+CLIENTS: Final = ("http", "redis")
+"""The names of the clients in a test cluster. Each has its own proxy link to every node."""
+
+_INITIAL_DATA_DIR: Final = "empty"
+
+
+class ProxiedCluster(NamedTuple):
+    """A running cluster and its proxies."""
+
+    local: LocalCluster
+    mesh: Mesh
+
+
+@asynccontextmanager
+async def wired(
+    data_dir: Path, *, nodes: int | None, base_port: int, fresh: bool, for_tests: bool, say: Say
+) -> AsyncIterator[ProxiedCluster]:
+    """Run the nodes until the block ends.
+
+    A cluster `for_tests` has proxies for its clients too, and `emptied` can reset it.
+
+    Raises:
+        SettingError, ConfigError, StartupError: the nodes cannot start.
+        ServerMissing, MeshError: their proxies cannot.
+    """
+    if nodes and nodes > NODES_MAX:
+        raise SettingError(f"at most {NODES_MAX} nodes can be split; `dynamo up` runs more")
+    with closing(ClusterDirectory(data_dir, nodes=nodes, fresh=fresh)) as directory:
+        if (directory.path / ADMIN_LOGIN).exists():
+            raise SettingError(f"the cluster in {data_dir} needs logins; use another --data-dir")
+        names = directory.node_ids + directory.unused_ids(ADDED_NODES_MAX)
+        shared = None if directory.shared_path.exists() else _SETTINGS
+    http_ports = {name: base_port + number_of(name) - 1 for name in names}
+    ports = [NodePorts(name, port + RPC_PORT_OFFSET, port) for name, port in http_ports.items()]
+    redis_ports = [port + REDIS_PORT_OFFSET for port in http_ports.values()]
+    routes = {
+        Link("redis", name): Route(port) for name, port in zip(names, redis_ports, strict=True)
+    }
+    clients = CLIENTS if for_tests else ()
+
+    def through_mesh(config: NodeConfig) -> NodeConfig:
+        return replace(config, peer_addresses=mesh.peer_addresses(config.node_id))
+
+    async with AsyncExitStack() as stack:
+        forked = (
+            await stack.enter_async_context(forked_nodes(directory.path)) if for_tests else None
+        )
+        api = await stack.enter_async_context(run_proxy_server(directory.path, say))
+        mesh = await stack.enter_async_context(
+            Mesh(api, ports, clients, clock_s=time.monotonic, routes=routes, avoid=redis_ports)
+        )
+        say(f"starting nodes in {data_dir}")
+        async with LocalCluster(
+            data_dir,
+            nodes=nodes,
+            base_port=base_port,
+            shared=_TEST_SETTINGS if for_tests else shared,
+            adjust=through_mesh,
+            serves_redis=True,
+            node_type=forked or NodeProcess,
+        ) as local:
+            if for_tests:
+                await local.stop()
+                await asyncio.to_thread(
+                    _copy_nodes, directory.path, directory.path / _INITIAL_DATA_DIR
+                )
+                await local.start()
+            yield ProxiedCluster(local, mesh)
+
+
+async def emptied(local: LocalCluster) -> None:
+    """Restart a test cluster from the copy of its data that was made after its first start.
+
+    This is the only way to remove bucket types, users and added members, except for forming a new
+    cluster, which is slow.
+    """
+    await asyncio.gather(*(node.kill() for node in local.nodes.values()))
+    await local.stop()
+    await asyncio.to_thread(_copy_nodes, local.data_dir / _INITIAL_DATA_DIR, local.data_dir)
+    await local.start()
+
+
+def _copy_nodes(source: Path, target: Path) -> None:
+    """Replace the node data in `target` by that in `source`. Nodes in both keep their logs."""
+    (target / HISTORY).unlink(missing_ok=True)
+    for home in target.glob("n[0-9]*"):
+        shutil.rmtree(home / DATA if (source / home.name).exists() else home)
+    for data in source.glob(f"n[0-9]*/{DATA}"):
+        shutil.copytree(data, target / data.relative_to(source))

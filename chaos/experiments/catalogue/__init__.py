@@ -1,0 +1,1 @@
+"""The experiments; `index.py` lists them."""

@@ -1,0 +1,164 @@
+"""E12: a key that is deleted while a primary is down does not come back with it."""
+
+from collections import Counter
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.support.counters import rise
+from chaos.checkers.support.messages import counted
+from chaos.clusters.host.waiting import until
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements import tombstones
+from chaos.experiments.measurements.node_counters import none_held
+from chaos.experiments.measurements.tombstones import (
+    BURIED,
+    FORGOTTEN,
+    FORGOTTEN_S_MAX,
+    MISSING,
+    TORN,
+)
+from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
+from chaos.faults.links import CutKind, isolate
+from chaos.workloads.scripted_deletes import Doomed, Fate
+
+STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
+SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+ONE: Final = ConsistencyMode(r=1, w=1, sloppy=True)
+
+READERS: Final = ("reader1", "reader2")
+REVIVED: Final = 3
+
+COLLECTED: Final = ("tombstones_collected_total",)
+
+STRAGGLERS_S_MAX: Final = 0.6
+SETTLING_S: Final = 2 * 1.1 * (3 * STRAGGLERS_S_MAX + 1.0)
+"""Two waits, each a tenth longer than messages live (`dynamo/node/tombstones/collector.py`)."""
+
+
+@each_trial
+def none_comes_back(trial: Trial) -> Findings:
+    """What reads of deleted keys showed, and when the tombstones were collected."""
+    reads, after_s = tombstones.reads_after_deletion(trial), tombstones.forgotten_after_s(trial)
+    took = "Tombstones were still left" if after_s is None else "The last tombstone was gone"
+    collected, expected = rise(trial, COLLECTED), len(tombstones.without_value(trial))
+    return Findings(
+        observed=f"{counted(len(tombstones.deleted_places(trial)), 'key')} were deleted while a"
+        f" node was dead or cut off. {len(tombstones.shown_again(trial))} of"
+        f" {counted(len(reads), 'later read')} showed a value that had to be gone. {took}"
+        f" {FORGOTTEN_S_MAX if after_s is None else after_s:.1f} s after the split was healed.",
+        rules=tombstones.rules(trial),
+        figures=(
+            Measurement("from the healing until the last tombstone was gone", after_s, "s"),
+            Measurement("tombstones collected", collected, predicted=expected),
+            Measurement(BURIED, trial.head.figures.get(BURIED)),
+        ),
+    )
+
+
+class Deletes(Experiment):
+    """Keys are deleted while a primary is down."""
+
+    id = "E12"
+    name = "deletes"
+    hypothesis = (
+        "A node that was down while a key was deleted still holds the value. It must not bring it"
+        " back, neither at once nor after the tombstones are collected."
+    )
+    faults = (
+        "A node is killed; some of its keys are deleted, and some of those written again. When it"
+        " is back, another node is cut off and takes writes to keys that the others delete. Then"
+        " the lab waits until no tombstone is left."
+    )
+    must_hold = (
+        "No deleted value is read again or left on a node, no later write is lost, a write that is"
+        " concurrent with a delete stays, and no tombstone is collected while a primary is down."
+    )
+    predicted = (
+        "A tombstone is collected after two waits, each a little longer than any message can be"
+        f" under way: here {SETTLING_S:.1f} s together. The collector runs about every five"
+        " seconds."
+    )
+    expect = (none_comes_back,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        primary, alone, *others = Random(seed).sample(NODES, len(NODES))
+        return (
+            TrialPlan(
+                name="deletes",
+                title="a primary killed, then another node cut off",
+                modes=(STRICT, SLOPPY, ONE),
+                clients=(
+                    *(ClientPlan(name=name, side="B", nodes=tuple(others)) for name in READERS),
+                    ClientPlan(name="script", side="B", nodes=tuple(others)),
+                    ClientPlan(name="alone", side="A", nodes=(alone,)),
+                    ClientPlan(name="everywhere", side="roaming", nodes=NODES),
+                ),
+                sides={"A": (alone,), "B": (primary, *others)},
+                cut=str(CutKind.REFUSE),
+                expected_s=28,
+                node={"replica_timeout_s": 0.4},
+                cluster={"stragglers_s_max": STRAGGLERS_S_MAX},
+                parameters={"primary": primary, "alone": alone},
+            ),
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        primary, alone = (str(stage.plan.parameters[name]) for name in ("primary", "alone"))
+        quorums, torn = [Doomed(STRICT), Doomed(SLOPPY)], Doomed(ONE, name=TORN)
+        await stage.prepare(*quorums, torn)
+        reads = [Traffic(workload=each, rate_hz=40, clients=READERS) for each in quorums]
+        async with stage.load(*reads):
+            await stage.last(1, "all is well")
+            async with stage.killed(primary):
+                await stage.noticed()
+                for each in quorums:
+                    await _change(stage, each)
+                await stage.last(1.5, f"keys were deleted, and {primary}, which is dead, has them")
+                await _count_buried(stage, quorums, primary)
+            await stage.last(1, f"{primary} is back with all that it had")
+            cut = isolate(alone, [node for node in NODES if node != alone])
+            async with stage.cut(cut, CutKind.REFUSE, f"{alone} | the others"):
+                await stage.noticed()
+                await _tear(stage, torn, alone)
+        stage.say("waiting until no tombstone is left")
+        if await until(lambda: none_held(stage, "tombstones_held"), within_s=FORGOTTEN_S_MAX):
+            stage.mark(FORGOTTEN)
+        for each in quorums:
+            await each.write(stage.clients["script"], each.of(Fate.GONE)[:REVIVED], stage.rng)
+        for each in (*quorums, torn):
+            await each.look(stage.clients["everywhere"], each.keys)
+
+
+async def _change(stage: TrialContext, doomed: Doomed) -> None:
+    """Delete and write the keys as their fates say."""
+    script = stage.clients["script"]
+    stage.say(f"deleting and writing, {doomed.mode.name}")
+    await doomed.delete(script, doomed.of(Fate.GONE, Fate.ANEW), stage.rng)
+    await doomed.write(script, doomed.of(Fate.ANEW, Fate.KEPT), stage.rng)
+
+
+async def _count_buried(stage: TrialContext, doomed: Sequence[Doomed], primary: str) -> None:
+    """Count the deleted keys whose tombstone the living nodes still hold."""
+    places = {(str(d.mode.conflicts), d.bucket, key) for d in doomed for key in d.of(Fate.GONE)}
+    there = [node for node in stage.plan.nodes if node != primary]
+    primaries = {place: stage.placements[place].primaries for place in places}
+    states = await stage.lab.observer.dump(there, sorted(places), primaries)
+    holders = Counter(
+        (state.bucket, state.key) for state in states if any(v.deleted for v in state.values)
+    )
+    stage.figures[BURIED] = sum(count >= STRICT.w for count in holders.values())
+    stage.figures[MISSING] = len(places) - stage.figures[BURIED]
+
+
+async def _tear(stage: TrialContext, torn: Doomed, alone: str) -> None:
+    """Write keys on one side of a split, and delete them on the other."""
+    stage.say(f"{alone} writes what the others delete")
+    places = {key: (str(torn.mode.conflicts), torn.bucket, key) for key in torn.keys}
+    keys = [key for key in torn.keys if alone in stage.placements[places[key]].primaries]
+    await torn.write(stage.clients["alone"], keys, stage.rng)
+    await torn.delete(stage.clients["script"], keys, stage.rng)

@@ -1,0 +1,68 @@
+"""E31: values expire while one clock is wrong and a node is away for longer than their TTL."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from chaos.checkers.findings import Findings
+from chaos.checkers.recordings.expiry import EARLY, LATE, TTL_S
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Outcome, Trial
+from chaos.checkers.support.messages import counted, stated
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.faults.plans import Killed, Scheduled
+from chaos.workloads.expiring import Expiring
+
+WRONG, AWAY = NODES[0], NODES[-1]
+OFF_S: Final = 3600.0
+
+ASKED: Final = "the wrong clock was asked before and after an expiry"
+
+
+@each_trial
+def asked_in_time(trial: Trial) -> Findings:
+    """Without such reads, the rule on TTLs proves nothing about that clock."""
+    notes = [op.note for op in trial.operations if op.outcome is Outcome.OK and op.node == WRONG]
+    early, late = notes.count(EARLY), notes.count(LATE)
+    said = f"{WRONG} answered {counted(early, 'read')} before a value expired and {late} afterwards"
+    rule = stated(ASKED, trial, said, unknown="" if early and late else f"too few reads: {said}")
+    return Findings(observed=f"{said}.", rules=(rule,))
+
+
+class Expiry(Experiment):
+    """The node that was down still holds older values without a TTL."""
+
+    id = "E31"
+    name = "expiry"
+    title = "Values expire while a clock is wrong and a node is away"
+    hypothesis = (
+        "An expired value is a tombstone, so a node that missed it brings nothing older back."
+        " A majority of the clocks gives the time, so one wrong clock changes no TTL."
+    )
+    faults = (
+        f"{WRONG} has a clock that is {OFF_S:g} s fast. {AWAY} is killed, and stays away for four"
+        f" times the TTL of {TTL_S:g} s. Hints are not delivered to it."
+    )
+    must_hold = (
+        "A value is shown until it expires, which a touch puts off, and not afterwards. What it"
+        " replaced is never shown again, and no replica holds it in the end."
+    )
+    predicted = "No figure is predicted; the rules decide."
+    expect = (asked_in_time,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return (
+            TrialPlan(
+                name="away",
+                title=f"{WRONG} is an hour fast, {AWAY} is away",
+                own={WRONG: {"clock_offset_s": OFF_S}},
+                load=in_each([ConsistencyMode(r=2, w=2, sloppy=False)], Expiring, 20, keys=140),
+                faults=[Scheduled(fault=Killed(nodes=(AWAY,)), lasts_s=4 * TTL_S)],
+                node={
+                    "hinted_handoff": False,
+                    "hint_age_s_max": 1.0,
+                    "anti_entropy_interval_s": 3.0,
+                },
+                after_s=2 * TTL_S,
+            ),
+        )

@@ -1,0 +1,137 @@
+"""E21: the network between two halves comes and goes, again and again."""
+
+from collections.abc import Iterator, Sequence
+from random import Random
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.recordings.windows import Window
+from chaos.checkers.support.counters import HINTS_STORED, rise
+from chaos.checkers.support.messages import counted, stated
+from chaos.checkers.support.spans import extent
+from chaos.experiments.catalogue.half_split import HALVES, SIDES, SPLIT
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements.availability import all_up_s, percent_ok
+from chaos.experiments.measurements.moves import by_phase
+from chaos.experiments.measurements.partitions import OPINIONS
+from chaos.experiments.trial.plan import TrialPlan, in_each
+from chaos.faults.links import PAST, CutKind
+from chaos.faults.plans import Cut, Scheduled
+from chaos.workloads.registers import Registers
+
+MODES = (ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=2, sloppy=True))
+
+FLAPPING_S = 15.0
+LEAST_S, MOST_S = 1.0, 2.0
+AFTER_S = 6.0
+_CHANGE_S: Final = 0.4  # for the proxies, to make a cut and to heal it
+
+_DIALLED_S: Final = 1.0
+"""The longest pause between dials. Until then a node may be up and yet not connected."""
+
+DIALS_HZ_MAX: Final = 5.0
+"""For each broken link. The pause between dials doubles from 50 ms to 1 s, so a cut of one or two
+seconds is dialled six or seven times; without pauses it would be thousands."""
+
+CHANGES_MAX: Final = 4.0
+"""For each broken link and cut: down and up again are two; two more allow for a busy machine."""
+
+HINTS_MAX: Final = 3.0
+"""For each write: one for each of its primaries. Retries must not add to them."""
+
+CALM: Final = "a flapping link causes no storm of dials, suspicions or hints"
+
+
+@each_trial
+def no_storm(trial: Trial) -> Findings:
+    """Compare what the nodes did with what the cuts explain."""
+    window = _flapping(trial)
+    lasted_s = window.until_s - window.from_s
+    links, cuts = len(trial.head.faults[0].targets), len(trial.head.faults)
+    writes = sum(operation.is_write for operation in window.of(trial))
+    dials, changes, hints = (
+        rise(trial, names, *window) for names in (("peer_dials_total",), OPINIONS, HINTS_STORED)
+    )
+    counts = {
+        "dials": (dials, DIALS_HZ_MAX * links * lasted_s),
+        "changes between up and down": (changes, CHANGES_MAX * links * cuts),
+        "hints stored": (hints, HINTS_MAX * writes),
+    }
+    said = ", ".join(f"{n:.0f} {name} (limit {most:.0f})" for name, (n, most) in counts.items())
+    rule = stated(
+        CALM,
+        trial,
+        f"{counted(cuts, 'cut')}, each of {counted(links, 'link')}, caused {said}",
+        holds=all(count <= most for count, most in counts.values()),
+        unknown="" if dials and changes else "the nodes counted no dials or no suspicions",
+    )
+    afterwards = percent_ok(Window(window.until_s, trial.head.duration_s).of(trial))
+    return Findings(
+        observed=f"Links {PAST[CutKind(trial.head.cut)]} {counted(cuts, 'time')} in {lasted_s:.0f}"
+        f" s: {percent_ok(window.of(trial)) or 0:.0f} % of requests were answered, with {said}.",
+        rules=(rule,),
+        figures=(
+            Measurement("cuts", cuts),
+            Measurement("dials for each broken link", dials / links / lasted_s, "/s"),
+            Measurement(
+                "changes between up and down, for each link and cut", changes / links / cuts
+            ),
+            Measurement("hints stored, for each write", hints / max(writes, 1)),
+            Measurement("hints stored", hints / lasted_s, "/s"),
+            Measurement(
+                "answered once all nodes saw each other again", afterwards, "%", 100.0, 1.0
+            ),
+        ),
+    )
+
+
+def _flapping(trial: Trial) -> Window:
+    """From the first cut until all nodes saw each other again after the last."""
+    from_s, healed_s = trial.head.faults[0].began.from_s, extent(trial.head.faults[-1]).until_s
+    return Window(from_s, all_up_s(trial, healed_s + _DIALLED_S) or healed_s)
+
+
+def _flaps(kind: CutKind, rng: Random) -> Iterator[Scheduled]:
+    at_s = 0.0
+    while at_s < FLAPPING_S:
+        lasts_s = rng.uniform(LEAST_S, MOST_S)
+        yield Scheduled(fault=Cut(ways=HALVES, kind=kind, said=SPLIT), at_s=at_s, lasts_s=lasts_s)
+        at_s += _CHANGE_S + lasts_s + rng.uniform(LEAST_S, MOST_S)
+
+
+class Flapping(Experiment):
+    """The network between two halves comes and goes."""
+
+    id = "E21"
+    name = "flapping"
+    hypothesis = (
+        "A flapping link costs no more than its cuts. A node dials a lost peer at growing"
+        " intervals, marks it down and up once for each cut, and stores one hint for each"
+        " undelivered write, not for each attempt."
+    )
+    faults = (
+        f"For {FLAPPING_S:g} s all links between n1 n2 and n3 n4 n5 are cut for {LEAST_S:g} to"
+        f" {MOST_S:g} s and healed for as long, in turn."
+    )
+    must_hold = (
+        f"At most {DIALS_HZ_MAX:g} dials a second for each broken link, {CHANGES_MAX:g} changes"
+        f" between up and down for each link and cut, and {HINTS_MAX:g} hints for each write. No"
+        " acknowledged write is lost, siblings are exact, and replicas converge."
+    )
+    predicted = "Afterwards every request is answered."
+    expect = (no_storm, by_phase)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return tuple(
+            TrialPlan(
+                name=cut,
+                title=f"links {PAST[CutKind(cut)]} and healed, in turn",
+                sides=SIDES,
+                load=in_each(MODES, Registers, 80, keys=60, read_fraction=0.5),
+                faults=tuple(_flaps(CutKind(cut), Random(f"{seed} {cut}"))),
+                after_s=AFTER_S,
+            )
+            for cut in cuts
+        )

@@ -1,0 +1,167 @@
+"""E14: a node is paused for longer than it takes to suspect it, and then resumes."""
+
+from collections.abc import Sequence
+from functools import partial
+from random import Random
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Outcome, Placement, RecordedFault, Trial
+from chaos.checkers.recordings.windows import Window
+from chaos.checkers.support.messages import counted, stated
+from chaos.checkers.support.objects import placements
+from chaos.checkers.support.spans import core
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements.availability import (
+    ACTIONS,
+    all_up_s,
+    as_the_ring_says,
+    percent_ok,
+)
+from chaos.experiments.measurements.moves import by_phase
+from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.faults.plans import Paused, known
+from chaos.report.words import percent
+from chaos.workloads.registers import Registers
+from chaos.workloads.set_add import SetAdd
+
+MODES: Final = (
+    ConsistencyMode(r=2, w=2, sloppy=False),
+    ConsistencyMode(r=2, w=2, sloppy=True),
+    ConsistencyMode(r=3, w=3, sloppy=True),
+)
+
+FORGIVEN_S: Final = 1.0
+"""No node is suspected after so short a silence."""
+
+PATIENCE_S: Final = 1.3
+"""A request sent this shortly before the pause ends may still be answered."""
+
+TAKEN_IN_S_MAX: Final = 10.0
+
+TAKEN_IN: Final = "a node that resumes is seen as up again"
+
+
+@each_trial
+def in_the_first_second(trial: Trial) -> Findings:
+    """Before the node is suspected, only requests that do not need it are answered."""
+    [pause] = trial.head.faults
+    first = Window(pause.began.until_s, pause.began.until_s + FORGIVEN_S)
+    reads, writes = (_waiting(trial, pause, first, action) for action in ACTIONS)
+    return Findings(
+        observed=f"In the first second of the pause the others answered {reads.measured or 0:.0f} %"
+        f" of reads and {writes.measured or 0:.0f} % of writes.",
+        figures=(reads, writes),
+    )
+
+
+@each_trial
+def what_comes_late(trial: Trial) -> Findings:
+    """Writes that got no answer during the pause, and appeared only after it."""
+    [pause] = trial.head.faults
+    paused = Window(pause.began.from_s, core(pause).until_s)
+    unheard = [op for op in paused.of(trial) if op.is_write and op.outcome is Outcome.INFO]
+    seen = {value.text for state in trial.final for value in state.values}
+    seen |= {text for op in trial.operations for text in op.shown or ()}
+    seen -= {t for op in trial.operations if op.returned_s < paused.until_s for t in op.shown or ()}
+    late = sum(write.written in seen for write in unheard)
+    return Findings(
+        observed=f"{counted(len(unheard), 'write')} got no answer while {pause.targets[0]} was"
+        f" paused; {late} of them were first seen after it resumed.",
+        figures=(
+            Measurement("writes without an answer during the pause", len(unheard)),
+            Measurement("of these, seen only after it", late),
+        ),
+    )
+
+
+@each_trial
+def taken_in_again(trial: Trial) -> Findings:
+    """All nodes see each other as up soon after the pause."""
+    [pause] = trial.head.faults
+    resumed_s = core(pause).until_s
+    up_s = all_up_s(trial, resumed_s)
+    after_s = None if up_s is None else up_s - resumed_s
+    when = "never again" if after_s is None else f"{after_s:.1f} s after the pause"
+    rule = stated(
+        TAKEN_IN,
+        trial,
+        f"all nodes saw each other as up {when}; the limit is {TAKEN_IN_S_MAX:g} s",
+        holds=after_s is not None and after_s <= TAKEN_IN_S_MAX,
+        unknown="" if pause.ended else "the node never resumed",
+    )
+    return Findings(rules=(rule,), figures=(Measurement("until all saw all as up", after_s, "s"),))
+
+
+def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) -> Measurement:
+    """What the other nodes answered before they could suspect it, and what was possible."""
+    [frozen], modes = pause.targets, {mode.name: mode for mode in trial.head.modes}
+    asked = [op for op in window.of(trial) if op.node != frozen and op.action in ACTIONS[action]]
+    possible = sum(
+        is_written_without(frozen, placements(trial)[op.place], modes[op.mode], op.node)
+        if op.is_write
+        else is_read_without(frozen, placements(trial)[op.place], modes[op.mode])
+        for op in asked
+    )
+    label = f"{action}s answered in the first second, by other nodes"
+    return Measurement(label, percent_ok(asked), "%", percent(possible, len(asked)), tolerance=6.0)
+
+
+def is_read_without(frozen: str, where: Placement, mode: ConsistencyMode) -> bool:
+    """Whether a read meets R while one node is frozen and not yet suspected."""
+    return sum(primary != frozen for primary in where.primaries) >= mode.r
+
+
+def is_written_without(frozen: str, where: Placement, mode: ConsistencyMode, node: str) -> bool:
+    """Whether a write meets W then. Its coordinator replaces a silent primary if it is sloppy."""
+    coordinator = node if node in where.primaries else where.primaries[0]
+    if coordinator == frozen:
+        return False
+    return mode.sloppy or sum(primary != frozen for primary in where.primaries) >= mode.w
+
+
+class FrozenNode(Experiment):
+    """A node is paused, and resumes."""
+
+    id = "E14"
+    name = "frozen-node"
+    hypothesis = (
+        "A paused node looks like a slow one. Until it is suspected, only requests that need it"
+        " fail. When it resumes, it carries out old requests; each such write becomes a sibling and"
+        " hides nothing."
+    )
+    faults = "SIGSTOP for one node, its connections open; SIGCONT about seven seconds later."
+    must_hold = (
+        "Late writes lose or hide no acknowledged write, siblings are exact, replicas converge, and"
+        f" all nodes see each other as up within {TAKEN_IN_S_MAX:g} s."
+    )
+    predicted = (
+        "In the first second, a request is answered if another node coordinates it and the other"
+        " primaries suffice. Once the node is suspected, the cluster behaves like one of four"
+        " nodes. The paused node answers nothing."
+    )
+    expect = (
+        partial(as_the_ring_says, tail_s=PATIENCE_S),
+        in_the_first_second,
+        what_comes_late,
+        taken_in_again,
+        by_phase,
+    )
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        frozen = Random(seed).choice(NODES)
+        sides = {"others": tuple(node for node in NODES if node != frozen), "frozen": (frozen,)}
+        return (
+            TrialPlan(
+                name="stopped",
+                title="a node is paused",
+                sides=sides,
+                load=(
+                    *in_each(MODES, Registers, 40, keys=60),
+                    *in_each(MODES[:1], SetAdd, 10, keys=5),
+                ),
+                after_s=3,
+                faults=(known(Paused(node=frozen), 4.5),),
+            ),
+        )

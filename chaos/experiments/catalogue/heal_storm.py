@@ -1,0 +1,155 @@
+"""E24: a split is healed, and replicas are repaired while clients go on."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.recordings.windows import Window, quiet
+from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, hints_held, rise
+from chaos.checkers.support.messages import Breach, counted, ruled, stated
+from chaos.clusters.host.waiting import until
+from chaos.experiments.catalogue.half_split import HALVES, SIDES, SPLIT
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements.availability import (
+    TAIL_S,
+    availability,
+    failures,
+    load_end_s,
+    percent_ok,
+    quantile_ms,
+)
+from chaos.experiments.measurements.moves import by_phase
+from chaos.experiments.measurements.node_counters import none_held
+from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.plan import TrialPlan
+from chaos.faults.links import CutKind
+from chaos.workloads.registers import Registers
+from chaos.workloads.workload import PRELOAD
+
+SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+
+RATE_HZ: Final = 250
+"""Clients, nodes and proxies share two cores, and recovery needs some of them."""
+
+CUT_S: Final = 8.0
+"""Once the split is detected, which takes two seconds."""
+
+STORM_S: Final = 10.0
+DRAINED_S_MAX: Final = 30.0
+"""For hints under load. Recovery yields to clients, so it is slow on a busy machine."""
+
+TIMES_PROMISED: Final = 3.0
+"""How much recovery may raise the 99th percentile. No rule: it depends on the machine."""
+
+ANSWERED_MIN: Final = 99.0
+LEFT_SHARE_MAX: Final = 0.02
+
+SERVED: Final = "clients are served while the cluster recovers"
+DRAINED: Final = "hints are delivered under load"
+
+
+@each_trial
+def clients_are_served(trial: Trial) -> Findings:
+    """What clients saw in the first seconds after the split, compared with the time before."""
+    healed_s = trial.head.mark_s("healed") or 0.0
+    storm = [*Window(healed_s, min(healed_s + STORM_S, load_end_s(trial) - TAIL_S)).of(trial)]
+    calm = [op for op in quiet(trial).of(trial) if op.note != PRELOAD]
+    before_ms, after_ms = quantile_ms(calm, 0.99), quantile_ms(storm, 0.99)
+    times = after_ms / before_ms if before_ms and after_ms else None
+    answered = percent_ok(storm) or 0.0
+    said = f"{answered:.2f} % of {counted(len(storm), 'request')} after the healing were answered"
+    rule = ruled(
+        SERVED,
+        trial,
+        kept=said,
+        breaches=[Breach(said, failures(storm))] if storm and answered < ANSWERED_MIN else [],
+        unknown=[] if storm else ["no request was sent after the split"],
+    )
+    return Findings(
+        observed=f"{said}. Their p99 was {after_ms or 0:.0f} ms, and {before_ms or 0:.0f} ms before"
+        " the split.",
+        rules=(rule,),
+        figures=(
+            Measurement("p99 before the split", before_ms, "ms"),
+            Measurement(f"p99 in the {STORM_S:g} s after the split", after_ms, "ms"),
+            Measurement(f"ratio of the two (at most {TIMES_PROMISED:g} on an idle machine)", times),
+        ),
+        availability=availability([trial]),
+    )
+
+
+@each_trial
+def hints_drain(trial: Trial) -> Findings:
+    """How fast hints and anti-entropy repaired the replicas while clients went on."""
+    healed_s, end_s = trial.head.mark_s("healed") or 0.0, load_end_s(trial)
+    whole = [one for one in trial.samples if len(one.nodes) == len(trial.head.nodes)]
+
+    def held_at(at_s: float) -> float:
+        return next((hints_held(one) for one in reversed(whole) if one.at_s <= at_s), 0.0)
+
+    held = held_at(healed_s)
+    drained = [one.at_s for one in whole if hints_held(one) <= LEFT_SHARE_MAX * held]
+    after_s = next((at_s - healed_s for at_s in drained if healed_s <= at_s <= end_s), None)
+    took_s = end_s - healed_s if after_s is None else after_s
+    said = f"of {held:.0f} hints {held_at(healed_s + took_s + 1e-6):.0f} were left {took_s:.1f} s"
+    said += " after the split was healed"
+    unknown = "" if held else "no hint was held when the split was healed"
+    seconds = [Window(healed_s + n, healed_s + n + 1) for n in range(int(end_s - healed_s))]
+    most = max((rise(trial, (*HINTS_DELIVERED, *MENDED), *one) for one in seconds), default=0.0)
+    return Findings(
+        observed=f"{said.capitalize()}; up to {most:.0f} keys a second were repaired.",
+        rules=(stated(DRAINED, trial, said, holds=after_s is not None, unknown=unknown),),
+        figures=(
+            Measurement("hints held when it was healed", held),
+            Measurement("until they were delivered", after_s, "s"),
+            Measurement("keys repaired in a second, at most", most),
+        ),
+    )
+
+
+class HealStorm(Experiment):
+    """A split is healed under load."""
+
+    id = "E24"
+    name = "heal-storm"
+    hypothesis = (
+        "When a split is healed, hints and anti-entropy bring each side what it missed. They yield"
+        " to clients: requests are answered throughout, and recovery ends under load."
+    )
+    faults = (
+        "All links between n1 n2 and n3 n4 n5 are dropped for about ten seconds of writes to many"
+        " keys, and healed; the load goes on."
+    )
+    must_hold = (
+        f"In the {STORM_S:g} s after the split, {ANSWERED_MIN:g} % of requests are answered. Hints"
+        f" are delivered within {DRAINED_S_MAX:g} s under load, and nothing is lost."
+    )
+    predicted = (
+        f"On an idle machine, the 99th percentile is at most {TIMES_PROMISED:g} times what it was"
+        " before the split."
+    )
+    expect = (clients_are_served, hints_drain, by_phase)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        plan = TrialPlan(
+            name="storm",
+            title="a split is healed under load",
+            modes=(SLOPPY,),
+            sides=SIDES,
+            cut=CutKind.DROP.value,
+            expected_s=CUT_S + STORM_S + 17,
+        )
+        return (plan,)
+
+    async def perform(self, stage: TrialContext) -> None:
+        registers = Registers(SLOPPY, keys=600, read_fraction=0.4)
+        async with stage.load(Traffic(workload=registers, rate_hz=RATE_HZ)):
+            await stage.last(4, f"{RATE_HZ} requests a second, all is well")
+            async with stage.cut(HALVES, CutKind.DROP, SPLIT):
+                await stage.noticed()
+                await stage.last(CUT_S, "both sides write, and keep hints for the other")
+            await stage.last(STORM_S + 0.5, "the split is healed, and replicas are repaired")
+            await until(lambda: none_held(stage, "hints_held"), within_s=DRAINED_S_MAX - STORM_S)
+            await stage.last(1.5, "hints are delivered, and clients go on")

@@ -1,0 +1,169 @@
+"""E10: hints alone bring a node up to date, even if a node that holds them crashes."""
+
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from random import Random
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.predictions.availability import without
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import RecordedFault, Trial
+from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, READ_REPAIRS, hints_held, rise
+from chaos.checkers.support.messages import stated
+from chaos.checkers.support.missed_writes import acknowledged
+from chaos.checkers.support.objects import Place, placements
+from chaos.clusters.host.waiting import until
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements.availability import (
+    asked_everywhere,
+    availability,
+    availability_in_words,
+)
+from chaos.experiments.measurements.node_counters import held, none_held
+from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.plan import NODES, TrialPlan
+from chaos.workloads.registers import Registers
+
+SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+
+HANGS_S: Final = 1.5
+"""Too short to be suspected, so other nodes still send it requests and hints."""
+
+AWAY_S: Final = 4.0
+DELIVERED_S_MAX: Final = 15.0
+"""For the hints on living nodes; delivery begins as soon as the primary is back."""
+
+LEFT: Final = "hints left while their holder was not the one that was dead"
+
+SURVIVE: Final = "hints survive a crash of the node that holds them"
+ALONE: Final = "only hints repaired replicas"
+AT_ONCE: Final = "a node delivers its hints while another holder is down"
+
+
+@each_trial
+def hints_suffice(trial: Trial) -> Findings:
+    """What became of the hints for the dead primary, and of those on the node that crashed."""
+    hang, primary, crash = trial.head.faults
+    [dead], [holder] = primary.targets, crash.targets
+    before = [sample for sample in trial.samples if sample.at_s <= crash.began.from_s]
+    hinted = hints_held(before[-1]) if before else 0.0
+    kept, delivered = _kept_by(trial, crash)
+    expected, hints = len(_to_be_hinted(trial, hang)), trial.head.hints
+    exchanged, repaired = rise(trial, MENDED), rise(trial, READ_REPAIRS)
+    helped = f"anti-entropy repaired {exchanged:.0f} keys, and read repair {repaired:.0f}"
+    left, after_s = trial.head.figures.get(LEFT), trial.head.converged_after_s
+    waiting = f"while {holder} was dead, the other nodes left {left or 0:.0f} hints undelivered"
+    survived = f"{holder} held {kept:.0f} hints when it was killed, and delivered {delivered:.0f}"
+    uncounted = "the hints that were left were not counted" if left is None else ""
+    none_kept = "" if kept else f"{holder} held no hint when it was killed"
+    rows = availability([trial], without([dead]))
+    took = "did not converge" if after_s is None else f"converged {after_s:.1f} s after its restart"
+    return Findings(
+        observed=f"{availability_in_words(rows)} {hinted:.0f} hints were held for {dead} when"
+        f" the load ended; {hints['delivered']} were delivered in the whole trial. {survived}. The"
+        f" replicas {took}.",
+        rules=(
+            asked_everywhere(trial, rows),
+            stated(ALONE, trial, helped, unknown=helped if exchanged + repaired else ""),
+            stated(AT_ONCE, trial, waiting, holds=not left, unknown=uncounted),
+            stated(SURVIVE, trial, survived, holds=delivered == kept, unknown=none_kept),
+        ),
+        figures=(
+            Measurement(
+                "hints held when the load ended", hinted, "", expected, max(2.0, 0.02 * expected)
+            ),
+            Measurement("hints stored in the whole trial", hints["stored"]),
+            Measurement("of these, delivered", hints["delivered"]),
+            Measurement("of these, merged into a later hint for the same key", hints["superseded"]),
+            Measurement(f"hints that {holder} held when it died", kept),
+            Measurement("until replicas converged, once all nodes were back", after_s, "s"),
+        ),
+        availability=rows,
+    )
+
+
+class HintedHandoff(Experiment):
+    """No request is under way at a kill.
+
+    Only anti-entropy, which is off here, finds a write whose coordinator died in the middle.
+    """
+
+    id = "E10"
+    name = "hinted-handoff"
+    title = "A primary dies, and then a node that holds its hints"
+    hypothesis = (
+        "While a primary is dead, a stand-in stores its writes as hints. When it returns, the hints"
+        " alone bring it up to date, even if their holder crashed in between."
+    )
+    faults = (
+        "A node is paused under load and then killed, and clients go on. When they have stopped,"
+        " the node with the most hints is killed too. The first comes back, and then the second."
+        " Anti-entropy and read repair are off."
+    )
+    must_hold = (
+        "Nothing is lost. Hints survive the crash of their holder, and all are delivered. Without a"
+        " read, the returned node ends up with what the other primaries hold."
+    )
+    predicted = (
+        "Once the nodes have detected the death, every request is answered. One hint is held for"
+        " each key that has a primary on the dead node and was written meanwhile."
+    )
+    expect = (hints_suffice,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        primary = Random(seed).choice(NODES)
+        others = [node for node in NODES if node != primary]
+        return (
+            TrialPlan(
+                name="hints-only",
+                title="hints alone",
+                modes=(SLOPPY,),
+                sides={"others": tuple(others)},
+                expected_s=HANGS_S + AWAY_S + 16,
+                node={"anti_entropy": False, "read_repair": False},
+                parameters={"primary": primary},
+            ),
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        primary = str(stage.plan.parameters["primary"])
+        traffic = Traffic(workload=Registers(SLOPPY, keys=300, read_fraction=0.3), rate_hz=120)
+        async with stage.load(traffic):
+            await stage.last(1.5, "all is well")
+        async with AsyncExitStack() as away:
+            async with stage.paused(primary):
+                async with stage.load(traffic):
+                    await stage.last(HANGS_S, f"{primary} hangs, and is not known to be dead")
+                await away.enter_async_context(stage.killed(primary))
+            async with stage.load(traffic):
+                await stage.noticed()
+                await stage.last(AWAY_S, f"{primary} is dead, stand-ins take its writes")
+            hints = await held(stage, "hints_held")
+            holder = max(sorted(hints), key=lambda node: hints[node])
+            async with stage.killed(holder):
+                stage.say(f"{holder} is dead with its {hints[holder]} hints; {primary} returns")
+                await away.aclose()
+                await until(lambda: none_held(stage, "hints_held"), within_s=DELIVERED_S_MAX)
+                stage.figures[LEFT] = sum((await held(stage, "hints_held")).values())
+
+
+def _kept_by(trial: Trial, crash: RecordedFault) -> tuple[float, float]:
+    """How many hints a node held when it died, and how many it delivered later.
+
+    The count of delivered hints is on the disk, so it continues after the restart.
+    """
+    [node] = crash.targets
+    seen = [(sample.at_s, sample.nodes[node]) for sample in trial.samples if node in sample.nodes]
+    before = [figures for at_s, figures in seen if at_s <= crash.began.from_s]
+    if not before:
+        return 0.0, 0.0
+    (_, last), then, [name] = seen[-1], before[-1], HINTS_DELIVERED
+    return then["hints_held"], last[name] - then[name]
+
+
+def _to_be_hinted(trial: Trial, hang: RecordedFault) -> set[Place]:
+    """The keys that have a primary on the hanging node and were written from then on."""
+    there = {key for key, one in placements(trial).items() if hang.targets[0] in one.primaries}
+    writes = acknowledged(trial.operations)
+    return there & {write.place for write in writes if write.invoked_s > hang.began.until_s}

@@ -1,0 +1,58 @@
+"""E2: one node hears nobody, and nobody hears it."""
+
+from collections.abc import Sequence
+
+from chaos.checkers.rules.coverage import HINT, UNMET
+from chaos.experiments.catalogue.half_split import MODES
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.measurements.availability import as_the_ring_says
+from chaos.experiments.measurements.partitions import soon_known, stale_by_side
+from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
+from chaos.faults.links import PAST, CutKind, isolate
+from chaos.faults.plans import Cut, known
+from chaos.workloads.registers import Registers
+
+ALONE = "n1"
+SIDES = {"alone": (ALONE,), "others": tuple(node for node in NODES if node != ALONE)}
+
+CLIENTS = (*crew({"alone": SIDES["alone"]}, each=2), *crew({"others": SIDES["others"]}))
+"""A third of them ask the lone node, so that it gets enough requests to count."""
+
+
+class IsolateOne(Experiment):
+    """One node hears nobody."""
+
+    id = "E2"
+    name = "isolate-one"
+    hypothesis = (
+        "When one of five nodes is cut off, every key still has two primaries among the others, so"
+        " they answer all requests for up to two replicas. The lone node answers only requests for"
+        " one replica, from its own data."
+    )
+    faults = f"All links between {ALONE} and the others are cut."
+    must_hold = (
+        "No acknowledged write is lost, siblings are exact, strict reads with R + W > N are never"
+        " stale, and replicas converge."
+    )
+    meets = (HINT, UNMET)
+    predicted = (
+        "The others answer everything except W=3 for keys with a primary on the lone node. That"
+        " node answers nothing with R=2 or W=2. With R=W=1 it answers all sloppy requests, and"
+        " strict ones for its own keys."
+    )
+
+    expect = (as_the_ring_says, soon_known, stale_by_side)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        ways, said = isolate(ALONE, NODES), f"{ALONE} | {' '.join(SIDES['others'])}"
+        return tuple(
+            TrialPlan(
+                name=cut,
+                title=f"links {PAST[CutKind(cut)]}",
+                sides=SIDES,
+                clients=CLIENTS,
+                load=in_each(MODES, Registers, 45, keys=40),
+                faults=(known(Cut(ways=ways, kind=CutKind(cut), said=said), 7),),
+            )
+            for cut in cuts
+        )

@@ -1,0 +1,142 @@
+"""E15: every node is killed in turn, then two at once, then all."""
+
+from collections.abc import Sequence
+from random import Random
+from statistics import median
+from typing import Final
+
+from msgspec.structs import replace
+
+from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.predictions.availability import without
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.checkers.support.missed_writes import acknowledged
+from chaos.checkers.support.spans import core, extent
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements.availability import asked_everywhere, availability, percent_ok
+from chaos.experiments.measurements.moves import by_phase
+from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.faults.plans import Killed, Scheduled
+from chaos.workloads.registers import Registers
+from chaos.workloads.set_add import SetAdd
+
+STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
+SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+
+DEAD_S: Final = 0.8
+TWO_DEAD_S: Final = 2.5
+TURN_S: Final = 2.8
+"""From one kill to the next. If a node takes longer to start, the next kill waits for it."""
+
+RECOVERS_S_MAX: Final = 20.0
+"""From the start of the process until it serves; about one second on an idle machine."""
+
+RECOVERS: Final = "every node that was killed serves again"
+
+
+@each_trial
+def all_come_back(trial: Trial) -> Findings:
+    """How soon each node served again, and what the others answered meanwhile."""
+    kills, acked = trial.head.faults, len(acknowledged(trial.operations))
+    back_s = [_back_after_s(kill) for kill in kills]
+    served = percent_ok(op for kill in kills[: len(NODES)] for op in _of_the_living(trial, kill))
+    rule = ruled(
+        RECOVERS,
+        trial,
+        kept=f"after each of {len(kills)} kills the node served again within {max(back_s):.1f} s of"
+        f" its start; the limit is {RECOVERS_S_MAX:g} s",
+        breaches=[
+            Breach(f"{kill.said} at {kill.began.from_s:.1f} s, served again after {after_s:.1f} s")
+            for kill, after_s in zip(kills, back_s, strict=True)
+            if after_s > RECOVERS_S_MAX
+        ],
+    )
+    return Findings(
+        observed=f"{len(kills)} kills under load, and {counted(acked, 'acknowledged write')}. A"
+        f" restart took {median(back_s):.1f} s (median), and {max(back_s):.1f} s at most."
+        f" With one node dead, the others answered {served or 0:.1f} % of their requests. The"
+        " chart of answered requests is of the time when two were dead.",
+        rules=(rule,),
+        figures=(
+            Measurement("acknowledged writes", acked),
+            Measurement("from start to service, median", median(back_s), "s"),
+            Measurement("from start to service, at most", max(back_s), "s"),
+        ),
+    )
+
+
+@each_trial
+def while_two_are_dead(trial: Trial) -> Findings:
+    """What the other three answered until the first was started again, beside the prediction."""
+    pair = trial.head.faults[len(NODES) : len(NODES) + 2]
+    dead = {node for kill in pair for node in kill.targets}
+    first = min(pair, key=lambda kill: core(kill).until_s)
+    theirs = replace(
+        trial,
+        head=replace(trial.head, faults=(first,), sides={"all": NODES}),
+        operations=tuple(op for op in trial.operations if op.node not in dead),
+    )
+    rows = availability([theirs], without(dead))
+    return Findings(rules=(asked_everywhere(trial, rows),), availability=rows)
+
+
+def _back_after_s(kill: RecordedFault) -> float:
+    """From the start of the new process until it served."""
+    return float("inf") if kill.ended is None else kill.ended.until_s - kill.ended.from_s
+
+
+def _of_the_living(trial: Trial, kill: RecordedFault) -> list[Operation]:
+    """The requests that were sent to living nodes while this one was dead."""
+    dead = [(fault.targets, extent(fault)) for fault in trial.head.faults]
+    return [
+        op
+        for op in extent(kill).of(trial)
+        if not any(op.node in nodes and a <= op.intended_s < b for nodes, (a, b) in dead)
+    ]
+
+
+class KillStorm(Experiment):
+    """Every node is killed: one after the other, two at once, all at once."""
+
+    id = "E15"
+    name = "kill-storm"
+    hypothesis = (
+        "A write that W=2 nodes acknowledged is on two disks, so no SIGKILL loses it. A killed node"
+        " serves again within seconds."
+    )
+    faults = (
+        "Each node in turn is killed with SIGKILL under load and started again. Then two are killed"
+        " together, and then all."
+    )
+    must_hold = (
+        "No acknowledged write is lost, siblings are exact, hints add up, replicas converge, and"
+        " every node comes back."
+    )
+    predicted = (
+        "A dead node answers nothing. While two are dead, the others answer every sloppy request,"
+        " and a strict one if two of the key's primaries are alive."
+    )
+    expect = (while_two_are_dead, all_come_back, by_phase)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        order = Random(seed).sample(NODES, len(NODES))
+        singles = [
+            Scheduled(fault=Killed(nodes=(node,)), at_s=turn * TURN_S, lasts_s=DEAD_S)
+            for turn, node in enumerate(order)
+        ]
+        two, at_s = Killed(nodes=tuple(order[:2])), len(order) * TURN_S
+        pair = Scheduled(fault=two, at_s=at_s, lasts_s=TWO_DEAD_S, once_known=True)
+        all_ = Scheduled(fault=Killed(nodes=NODES), at_s=pair.until_s + 1.5 * TURN_S, lasts_s=0.0)
+        plan = TrialPlan(
+            name="storm",
+            title="kills under load",
+            load=(
+                *in_each((STRICT, SLOPPY), Registers, 60, keys=60),
+                *in_each((SLOPPY,), SetAdd, 10, keys=5),
+            ),
+            faults=(*singles, pair, all_),
+            calm_s=1.5,
+        )
+        return (plan,)

@@ -1,0 +1,311 @@
+"""E40: Redis with Sentinel and this store, under the same clients, load and faults."""
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
+from statistics import median
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from chaos.checkers.findings import Cost, Findings, JobCounts, RuleOutcome
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import (
+    Action,
+    Operation,
+    Outcome,
+    Recording,
+    StoreKind,
+    Trial,
+    region_of,
+)
+from chaos.checkers.recordings.windows import Window
+from chaos.checkers.rules import fault_effects, health, jobs, web_sessions
+from chaos.checkers.support.messages import Breach, ruled, stated
+from chaos.clusters.host.waiting import until
+from chaos.errors import ClusterError
+from chaos.experiments.catalogue.regions import REGION_NODES
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.measurements.availability import outage_s
+from chaos.experiments.trial.context import NOTICED_S_MAX, TrialContext
+from chaos.experiments.trial.deployments.sentinel import SENTINELS, SERVERS
+from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan, in_each
+from chaos.experiments.trial.run_plan import traffics_of
+from chaos.faults.links import CutKind, Direction, preferred, split
+from chaos.faults.plans import Cut, FaultPlan, Killed, Paused
+from chaos.workloads.logins import Logins
+from chaos.workloads.queue import JobQueue
+from chaos.workloads.redis_clients import LOOSE, REDIS, RedisClients
+
+CALM_S: Final = 3.0
+FAULT_S: Final = 6.0
+AFTER_S: Final = 3.0
+
+NEAR: Final = "near"
+"""The side of the clients that stand beside the primary, and are cut off with it."""
+FAR: Final = "far"
+
+FAULTS: Final = {
+    "killed": "killed",
+    "cut": "cut off, together with the near clients",
+    "paused": "paused",
+}
+
+
+class Contender(NamedTuple):
+    """A way to replicate. `never`: the costs that this store promises to be zero."""
+
+    title: str
+    setup: str
+    store: StoreKind
+    nodes: tuple[str, ...]
+    mode: ConsistencyMode = REDIS
+    settings: Mapping[str, object] = {}
+    parameters: Mapping[str, object] = {}
+    never: tuple[str, ...] = ()
+
+    @property
+    def has_lists(self) -> bool:
+        """Whether the store supports lists. Eventually consistent Redis databases do not."""
+        return not self.mode.sloppy and self.store is not StoreKind.REGIONS
+
+
+CONTENDERS: Final = {
+    "redis": Contender(
+        "Redis, defaults",
+        "a primary, two asynchronous replicas, and three Sentinels for the failover",
+        StoreKind.REDIS,
+        (*SERVERS, *SENTINELS),
+        replace(REDIS, r=1, w=1),
+    ),
+    "redis-safe": Contender(
+        "Redis, safest",
+        "the same, but each write waits for the disk and for one replica (WAIT 1)",
+        StoreKind.REDIS,
+        (*SERVERS, *SENTINELS),
+        replace(REDIS, r=1),
+        settings={
+            "appendonly": "yes",
+            "appendfsync": "always",
+            "min-replicas-to-write": 1,
+            "min-replicas-max-lag": 2,
+        },
+        parameters={"wait": 1},
+    ),
+    "strict": Contender(
+        "dynamo, ordered",
+        "three equal nodes, of which two must answer (the default)",
+        StoreKind.CLUSTER,
+        NODES[:3],
+        never=("lost", "stale", "locks_shared"),
+    ),
+    "loose": Contender(
+        "dynamo, merging",
+        "the same, but one node is enough, except for locks",
+        StoreKind.CLUSTER,
+        NODES[:3],
+        LOOSE,
+        never=("lost", "locks_shared"),
+    ),
+    "regions": Contender(
+        "dynamo, two regions",
+        "two clusters with strict quorums, 40 ms apart; the fault hits all nodes of one",
+        StoreKind.REGIONS,
+        REGION_NODES,
+        parameters={"claims": "eu"},
+        never=("lost", "locks_shared"),
+    ),
+}
+
+
+class Leader(Experiment):
+    """What a leader costs, and what it saves."""
+
+    id = "E40"
+    name = "leader"
+    title = "Redis with Sentinel against quorums and regions"
+    hypothesis = (
+        "A primary is faster. When it fails, writes stop until a failover, and while it is cut off"
+        " it gives wrong answers. Quorums cost time on every request instead."
+    )
+    faults = (
+        "The primary is killed, cut off with half of the clients, or paused, for six seconds. In"
+        " dynamo, that is the node which the clients use, or their whole region."
+    )
+    must_hold = (
+        "In dynamo no acknowledged write is lost, no lock is given twice, and no read of an ordered"
+        " database is stale. No job runs twice, and only a pop without an answer loses one. Redis"
+        " is measured, not judged."
+    )
+    predicted = "Nothing."
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return tuple(
+            TrialPlan(
+                name=f"{fault}-{name}",
+                title=f"{one.title}: the node in use is {said}",
+                store=one.store,
+                nodes=one.nodes,
+                node=one.settings,
+                parameters={**one.parameters, "fault": fault},
+                cut=preferred(cuts) if fault == "cut" else "",
+                redis_only=True,
+                clients=_clients(one.nodes),
+                load=(
+                    *in_each([one.mode], Logins, 24, keys=400),
+                    *in_each(
+                        [one.mode], RedisClients, 60, name="sessions", keys=6, by_sentinel=True
+                    ),
+                    *in_each([one.mode], RedisClients, 24, name="locks", keys=80, by_sentinel=True),
+                    *in_each([one.mode] if one.has_lists else [], JobQueue, 24),
+                ),
+                expected_s=CALM_S + FAULT_S + AFTER_S + 10,
+            )
+            for fault, said in FAULTS.items()
+            for name, one in CONTENDERS.items()
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        traffics = traffics_of(stage.plan)
+        primary = await _primary(stage)
+        async with stage.load(*traffics):
+            await stage.last(CALM_S, "all is well")
+            async with AsyncExitStack() as broken:
+                for fault in _faults(stage.plan, primary):
+                    said = await broken.enter_async_context(stage.broken(fault))
+                await stage.last(FAULT_S, said)
+            await stage.last(AFTER_S, "all is mended")
+        if isinstance(queue := traffics[-1].workload, JobQueue):
+            stage.say("emptying the queue")
+            await _primary(stage)
+            await queue.drain(stage.clients[f"{FAR}1"])
+
+    def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
+        measured = (fault_effects.probes_passed(trial), fault_effects.check(trial))
+        is_ours = trial.head.store is not StoreKind.REDIS
+        counts = jobs.count(trial)
+        return (
+            *measured,
+            *([health.check(trial)] if is_ours else []),
+            *([jobs.check(trial, counts, is_promised=is_ours)] if counts else []),
+            _promised(trial),
+        )
+
+    def conclude(self, recording: Recording) -> Findings:
+        costs = tuple(map(cost_of, recording.trials))
+        sums: dict[str, list[Cost]] = defaultdict(list)
+        for cost in costs:
+            sums[cost.store].append(cost)
+        observed = " ".join(
+            f"{store}: {sum(c.lost for c in its)} writes lost, {sum(c.stale for c in its)} stale"
+            f" reads, {sum(c.locks_shared for c in its)} locks with two holders"
+            f"{_of_jobs([c.jobs for c in its if c.jobs])}."
+            for store, its in sums.items()
+        )
+        return Findings(observed=observed, costs=costs)
+
+
+def _clients(nodes: tuple[str, ...]) -> list[ClientPlan]:
+    """Each asks the Sentinels of its own region first."""
+    return [
+        ClientPlan(name=f"{side}{number}", side=side, nodes=order)
+        for side, order in ((NEAR, nodes), (FAR, nodes[::-1]))
+        for number in (1, 2)
+    ]
+
+
+async def _primary(stage: TrialContext) -> str:
+    """Wait until all clients of a region use one node, or the fault would spare some of them."""
+
+    async def agree() -> bool:
+        used = {await client.redis.master(anew=True) for client in stage.clients.values()}
+        return len(used) == len(set(map(region_of, stage.plan.nodes)))
+
+    if not await until(agree, within_s=NOTICED_S_MAX):
+        raise ClusterError(f"after {NOTICED_S_MAX:g} s the Sentinels name different masters")
+    return await stage.clients[f"{NEAR}1"].redis.master()
+
+
+def _faults(plan: TrialPlan, primary: str) -> Sequence[FaultPlan]:
+    region = region_of(primary)
+    hit = tuple(node for node in plan.nodes if region_of(node) == region) if region else (primary,)
+    if plan.parameters["fault"] == "killed":
+        return [Killed(nodes=hit)]
+    if plan.parameters["fault"] == "paused":
+        return [Paused(node=node) for node in hit]
+    site = [node for node in plan.nodes if node in (*hit, SENTINELS[0])]
+    rest = [node for node in plan.nodes if node not in site]
+    ways = split([site, rest]) | {
+        Direction(client.name, node)
+        for client in plan.clients
+        for node in (rest if client.side == NEAR else site)
+    }
+    said = f"{' '.join(site)} and the near clients | the rest"
+    return [Cut(ways=ways, kind=CutKind(plan.cut), said=said)]
+
+
+# ---- concluding
+
+
+def cost_of(trial: Trial) -> Cost:
+    """What the clients of one trial went through."""
+    fault, _, contender = trial.name.partition("-")
+    sent = [one for one in trial.operations if one.workload != jobs.QUEUE]
+    loaded = Window(sent[0].intended_s, max(one.intended_s for one in sent))
+    done = [one for one in sent if one.outcome is Outcome.OK]
+    reads = [one for one in done if not one.is_write]
+    sets = [one for one in done if one.is_write and one.workload != "locks"]
+    holders = Counter(one.place for one in done if one.workload == "locks")
+    broken_s = min(each.began.from_s for each in trial.head.faults)
+    calm_s = [one.latency_s for one in sets if one.returned_s < broken_s]
+    return Cost(
+        store=CONTENDERS[contender].title,
+        fault=FAULTS[fault],
+        near_outage_s=outage_s([one for one in sets if one.side == NEAR], loaded),
+        far_outage_s=outage_s([one for one in sets if one.side == FAR], loaded),
+        lost=len(web_sessions.lost(trial)),
+        writes=len(web_sessions.acknowledged(trial, Action.PUT)),
+        stale=_stale(reads, sets),
+        reads=len(reads),
+        locks_shared=sum(count > 1 for count in holders.values()),
+        locks=len(holders),
+        set_ms=1000 * median(calm_s or [0.0]),
+        jobs=jobs.count(trial),
+        setup=CONTENDERS[contender].setup,
+    )
+
+
+def _of_jobs(counts: Sequence[JobCounts]) -> str:
+    lost, twice = sum(one.lost for one in counts), sum(one.run_twice for one in counts)
+    return f", {lost} jobs lost, {twice} jobs run twice" if counts else ""
+
+
+def _stale(reads: Sequence[Operation], acknowledged: Sequence[Operation]) -> int:
+    """How many reads show a value that was there before a write that was over before the read."""
+    known_s: dict[tuple[str | None, ...] | None, float] = {(): -math.inf}
+    for one in sorted((*reads, *acknowledged), key=lambda one: one.returned_s):
+        known_s.setdefault((one.written,) if one.is_write else one.shown, one.returned_s)
+    return sum(
+        any(
+            known_s[read.shown] < write.invoked_s and write.returned_s < read.invoked_s
+            for write in acknowledged
+            if write.key == read.key and write.bucket == read.bucket
+        )
+        for read in reads
+    )
+
+
+def _promised(trial: Trial) -> RuleOutcome:
+    rule = "the costs were measured, and dynamo kept its promises"
+    if not (trial.head.faults and trial.operations):
+        return stated(rule, trial, "", unknown="nothing was broken under load")
+    cost, never = cost_of(trial), CONTENDERS[trial.name.partition("-")[2]].never
+    said = (
+        f"{cost.lost} of {cost.writes} writes lost, {cost.stale} of {cost.reads} reads stale,"
+        f" {cost.locks_shared} of {cost.locks} locks with two holders"
+    )
+    breaches = [Breach(said)] if any(getattr(cost, name) for name in never) else []
+    unknown = [f"no {of} succeeded" for of in ("writes", "reads", "locks") if not getattr(cost, of)]
+    unknown += web_sessions.unread(trial)
+    return ruled(rule, trial, kept=said, breaches=breaches, unknown=unknown, is_safety=True)

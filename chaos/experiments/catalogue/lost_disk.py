@@ -1,0 +1,162 @@
+"""E11: a node lost its disk; hash trees find what it lacks, and only that is copied."""
+
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Outcome, Trial
+from chaos.checkers.recordings.windows import Window
+from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, READ_REPAIRS, rise
+from chaos.checkers.support.messages import stated
+from chaos.checkers.support.objects import ending, placements, states_by_place
+from chaos.checkers.support.spans import core
+from chaos.clusters.host.waiting import until
+from chaos.errors import ClusterError
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.plan import NODES, TrialPlan, crew
+from chaos.workloads.cold_data import Archive
+
+QUORUM: Final = ConsistencyMode(r=2, w=2, sloppy=False)
+
+KEYS: Final = 1000
+VALUE_BYTES: Final = 1000
+FEW: Final = 12
+
+WIPED, BEHIND = "wiped", "behind"
+
+IDLE_S: Final = 3.0
+"""For measuring the traffic between nodes that have nothing to repair."""
+
+SEEN_S: Final = 1.0
+"""Lets a sample count the earlier traffic, so that it is not taken for repair."""
+
+EQUAL_S_MAX: Final = 20.0
+
+MOVED_MAX: Final = 3.0
+"""Copies for each key that differs: more than one primary may send it."""
+
+SHARE_MAX: Final = 0.1
+"""This share of a node's data may be sent for finding the differences."""
+
+ALONE: Final = "only anti-entropy repaired replicas"
+PROPORTIONAL: Final = "keys are copied in proportion to what differs"
+LITTLE: Final = "bytes are sent in proportion to what differs"
+
+
+_SENT: Final = ("peer_bytes_out_total",)
+
+
+@each_trial
+def little_is_sent(trial: Trial) -> Findings:
+    """Compare the keys and bytes that anti-entropy sent with what the node lacked."""
+    kill = next(fault for fault in trial.head.faults if fault.kind == "kill")
+    [node], back_s = kill.targets, core(kill, kill.began.until_s).until_s
+    held = {place for place, where in placements(trial).items() if node in where.primaries}
+    later = Window(kill.began.from_s, trial.head.duration_s).of(trial)
+    missed = {op.place for op in later if op.is_write and op.outcome is not Outcome.FAIL}
+    is_wiped = any(fault.kind == "wipe" for fault in trial.head.faults)
+    differing, moved = len(held if is_wiped else held & missed), rise(trial, MENDED, back_s)
+    sent_kb = _sent_bytes(trial, kill.began.from_s, back_s) / 1000
+    most_kb = (MOVED_MAX * differing + SHARE_MAX * len(held)) * VALUE_BYTES / 1000
+    helped = rise(trial, (*READ_REPAIRS, *HINTS_DELIVERED))
+    others = f"{helped:.0f} keys came as hints or by read repair"
+    keys = f"{differing} keys differed, and {moved:.0f} copies were made"
+    sent = f"{sent_kb:.0f} kB were sent; the limit is {most_kb:.0f} kB"
+    doubt, after_s = _doubt(trial, differing, moved), trial.head.converged_after_s
+    took = "still differed" if after_s is None else f"were equal after {after_s:.1f} s"
+    return Findings(
+        observed=f"{node} is a primary of {len(held)} keys, and {trial.head.title}: {keys}."
+        f" {sent_kb:.0f} kB were sent, and the hash trees {took}.",
+        rules=(
+            stated(ALONE, trial, others, unknown=others if helped else ""),
+            stated(PROPORTIONAL, trial, keys, holds=moved <= MOVED_MAX * differing, unknown=doubt),
+            stated(LITTLE, trial, sent, holds=sent_kb <= most_kb),
+        ),
+        figures=(
+            Measurement("keys copied", moved, "", differing, differing * (MOVED_MAX - 1)),
+            Measurement("sent above the idle rate", sent_kb, "kB", differing * VALUE_BYTES / 1000),
+            Measurement("until the hash trees were equal", after_s, "s"),
+        ),
+    )
+
+
+def _sent_bytes(trial: Trial, broken_s: float, back_s: float) -> float:
+    """What nodes sent each other from the restart on, above what they send when idle."""
+    calm_s = trial.head.mark_s("warm") or 0.0
+    idle_hz = rise(trial, _SENT, calm_s, broken_s) / (broken_s - calm_s)
+    sampled_s = trial.samples[-1].at_s - back_s  # the last sample is after convergence
+    return max(0.0, rise(trial, _SENT, back_s) - idle_hz * sampled_s)
+
+
+def _doubt(trial: Trial, differing: int, moved: float) -> str:
+    """Why the count of copied keys proves nothing; "" if it does."""
+    ends = [ending(key, states, None, QUORUM.n) for key, states in states_by_place(trial).items()]
+    if moved < differing and all(end.is_equal for end in ends):
+        return f"replicas are equal, but of {differing} keys only {moved:.0f} were copied"
+    return "" if differing else "nothing differed"
+
+
+class LostDisk(Experiment):
+    """A node lost its disk."""
+
+    id = "E11"
+    name = "lost-disk"
+    hypothesis = (
+        "Replicas compare hash trees all the time. So a node that lost its disk gets everything"
+        " back without a read, and only keys that differ cross the network."
+    )
+    faults = (
+        f"There are {KEYS} keys and no load. In one trial a node is killed and its disk is emptied."
+        f" In the other it keeps its disk, and misses {FEW} writes while it is down. Hinted handoff"
+        " and read repair are off."
+    )
+    must_hold = (
+        "Anti-entropy alone makes all replicas equal. At most three keys are copied for each that"
+        " differs, and where few differ, little is sent."
+    )
+    predicted = (
+        "With an empty disk the node lacks about 60 % of all keys, otherwise only those that it"
+        " missed. Each is copied one to three times, because several nodes may send it."
+    )
+    expect = (little_is_sent,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        asked = Random(seed).choice(NODES)
+        return tuple(
+            TrialPlan(
+                name=name,
+                title=title,
+                modes=(QUORUM,),
+                clients=crew({"others": [asked]}, each=4),
+                expected_s=24,
+                convergence_s_max=60.0,
+                node={"hinted_handoff": False, "hint_age_s_max": 1.0, "read_repair": False},
+                parameters={"asked": asked},
+            )
+            for name, title in ((WIPED, "its disk is empty"), (BEHIND, f"it missed {FEW} writes"))
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        asked, archive = str(stage.plan.parameters["asked"]), Archive(QUORUM, keys=KEYS)
+        await stage.prepare(archive)
+        nodes = stage.plan.nodes
+        # One with the last partition, which a loop that ends too early leaves out.
+        last = (await stage.lab.observer.replicas(asked))[-1]
+        node = stage.rng.choice([one for one in last if one != asked])
+        if not await until(lambda: stage.lab.observer.all_equal(nodes), within_s=EQUAL_S_MAX):
+            raise ClusterError(f"replicas differ {EQUAL_S_MAX:g} s after they were written")
+        stage.mark("warm")
+        await stage.last(IDLE_S, "the cluster is idle")
+        async with stage.killed(node):
+            if stage.plan.name == WIPED:
+                await stage.wipe(node)
+            else:
+                primaries = {where.key: where.primaries for where in stage.placements.values()}
+                its = [key for key in archive.keys if node in primaries[key]]
+                first, *between, final = sorted(its, key=archive.hash_of)
+                missed = [first, final, *stage.rng.sample(between, FEW - 2)]
+                await archive.replace(next(iter(stage.clients.values())), missed, stage.rng)
+            await stage.last(SEEN_S, f"{node} is away")

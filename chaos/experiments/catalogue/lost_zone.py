@@ -1,0 +1,42 @@
+"""E38: all nodes of one zone of three are killed."""
+
+from collections.abc import Sequence
+from random import Random
+
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.rules.coverage import HINT
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.measurements.moves import all_answered, by_phase
+from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.faults.plans import Killed, known
+from chaos.workloads.registers import Registers
+
+ZONES = {"a": ("n1", "n2"), "b": ("n3", "n4"), "c": ("n5", "n6")}
+
+MODES = (ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=2, sloppy=True))
+
+
+class LostZone(Experiment):
+    """One zone of three is killed."""
+
+    id = "E38"
+    name = "lost-zone"
+    hypothesis = "Each key has a replica in each zone, so two zones are a quorum for every key."
+    faults = "Six nodes are in three zones. Both nodes of one zone are killed, and later restarted."
+    must_hold = "Every request through the other zones is answered, and nothing is lost."
+    meets = (HINT,)
+    predicted = "Only a write that was forwarded to a node as it died can end without an answer."
+    expect = (by_phase, all_answered)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        dead = Random(seed).choice([*ZONES])
+        plan = TrialPlan(
+            name="zone",
+            title=f"zone {dead} is down",
+            nodes=(*NODES, "n6"),
+            own={node: {"zone": zone} for zone, nodes in ZONES.items() for node in nodes},
+            sides={zone: nodes for zone, nodes in ZONES.items() if zone != dead},
+            load=in_each(MODES, Registers, 30, keys=40),
+            faults=(known(Killed(nodes=ZONES[dead]), 3),),
+        )
+        return (plan,)

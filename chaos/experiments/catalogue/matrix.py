@@ -1,0 +1,274 @@
+"""Experiment M: every quorum mode under every fault. It yields the chart called the CAP map.
+
+Unanswered requests and stale reads are counted on registers (keys that each write overwrites), once
+for each quorum setting, since conflict resolution does not affect them. Lost writes are counted on
+sets that clients add to, because overwriting a register is intended and is not a loss.
+The linearizable Redis database uses strings and counters instead.
+"""
+
+import dataclasses
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from chaos.checkers.findings import CapDot, Findings, Interval, RuleOutcome
+from chaos.checkers.recordings.commands import Verb
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Recording, Trial
+from chaos.checkers.recordings.windows import noticed, quiet
+from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
+from chaos.checkers.rules.staleness import read_checks
+from chaos.checkers.support.uncertainty import Share, share_of
+from chaos.clusters.host.packages import has_redis
+from chaos.experiments.catalogue.half_split import HALVES, SIDES
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.measurements import additions
+from chaos.experiments.measurements.availability import TAIL_S, as_the_ring_says
+from chaos.experiments.trial.plan import NODES, ClientPlan, LoadSpec, TrialPlan, in_each
+from chaos.faults.links import CutKind, Direction, isolate, majorities_ring, preferred
+from chaos.faults.plans import Cut, Killed, Paused, known
+from chaos.report.cap_table import QUIET as NO_FAULT
+from chaos.report.cap_table import in_words
+from chaos.workloads.commands import NumberCommands
+from chaos.workloads.redis_clients import LINEARIZABLE
+from chaos.workloads.registers import Registers
+from chaos.workloads.set_add import SetAdd
+from chaos.workloads.workload import PRELOAD, Workload
+
+MODES: Final = tuple(
+    ConsistencyMode(r=r, w=w, sloppy=sloppy, conflicts=conflicts, pr=primaries, pw=primaries)
+    for r, w, sloppy, primaries in (
+        (1, 1, True, 0),
+        (2, 2, True, 0),
+        (2, 2, True, 2),
+        (1, 1, False, 0),
+        (2, 2, False, 0),
+        (1, 3, False, 0),
+        (3, 1, False, 0),
+        (3, 3, False, 0),
+    )
+    for conflicts in (Conflicts.SIBLINGS, Conflicts.LWW)
+)
+
+REGISTERS, SETS = "registers", "set-add"
+STRINGS, COUNTERS = "strings", "increments"
+_PLAIN, _ADDING = (Verb.GET, Verb.SET), (Verb.INCR,)
+
+CALM: Final = "calm"
+"""The trial without a fault."""
+
+_DOWN: Final = "n3"
+_OTHERS: Final = {"others": tuple(node for node in NODES if node != _DOWN)}
+
+
+class Hardship(NamedTuple):
+    """What a trial breaks; `title` is for the CAP map, and clients ask the nodes of their side."""
+
+    title: str
+    sides: Mapping[str, tuple[str, ...]]
+    fault: Killed | Paused | frozenset[Direction] | None = None
+
+
+HARDSHIPS: Final[Mapping[str, Hardship]] = {
+    CALM: Hardship(NO_FAULT, {"all": NODES}),
+    "split": Hardship("split 2 | 3", SIDES, HALVES),
+    "isolation": Hardship(
+        "isolation 1 | 4", {"alone": NODES[:1], "rest": NODES[1:]}, isolate(NODES[0], NODES)
+    ),
+    "ring": Hardship("ring of majorities", {"all": NODES}, majorities_ring(NODES)),
+    "kill": Hardship("one node killed", _OTHERS, Killed(nodes=(_DOWN,))),
+    "pause": Hardship("one node stands still", _OTHERS, Paused(node=_DOWN)),
+}
+
+FAULTS: Final = tuple(name for name in HARDSHIPS if name != CALM)
+
+
+class _Size(NamedTuple):
+    """How many registers and sets each mode uses.
+
+    The request rate per key is the same for every size, so the results are comparable.
+    """
+
+    registers: int
+    sets: int
+
+
+_FULL, _LIGHT = _Size(registers=32, sets=16), _Size(registers=16, sets=8)
+
+_KEY_RATE_HZ: Final = 0.25
+_FAULT_FREE_S: Final = 1.5
+_FAULT_S: Final = 15.0
+
+_SLOW_HEARTBEATS: Final = {"heartbeat_interval_s": 0.4, "gossip_interval_s": 0.4}
+"""Node settings with longer heartbeat and gossip intervals. The nodes then use less CPU, and are
+slower to suspect each other when the machine is busy."""
+
+
+def _load(size: _Size, seed: int) -> tuple[LoadSpec, ...]:
+    """Every mode gets the same requests, at the same instants, for keys in the same partitions."""
+
+    def flows(
+        modes: Sequence[ConsistencyMode],
+        workload: type[Workload],
+        keys: int,
+        draws: str,
+        **options: object,
+    ) -> tuple[LoadSpec, ...]:
+        made = in_each(modes, workload, _KEY_RATE_HZ * keys, at_random=True, keys=keys, **options)
+        return tuple(dataclasses.replace(flow, seed=f"{seed} {draws}") for flow in made)
+
+    with_siblings = [mode for mode in MODES if mode.conflicts is Conflicts.SIBLINGS]
+    ordered = partial(flows, [LINEARIZABLE] if has_redis() else [], NumberCommands)
+    return (
+        *flows(with_siblings, Registers, size.registers, REGISTERS, name=REGISTERS),
+        *flows(MODES, SetAdd, size.sets, SETS, name=SETS),
+        *ordered(size.registers, REGISTERS, name=STRINGS, database=0, verbs=_PLAIN),
+        *ordered(size.sets, SETS, name=COUNTERS, database=1, verbs=_ADDING),
+    )
+
+
+LOAD: Final = _load(_FULL, 0)
+
+
+def costs(trial: Trial, fault: str) -> Iterator[CapDot]:
+    """What each mode cost once the fault was detected; additions count in the whole trial.
+
+    So that modes compare, a read that only lacks a concurrent sibling is not stale here.
+    """
+    known = noticed(trial) or quiet(trial)
+    window = known._replace(until_s=known.until_s - TAIL_S)
+    registers = [op for op in window.of(only(trial, REGISTERS, STRINGS)) if op.note != PRELOAD]
+    checks = read_checks(trial.operations, trial.head.modes, alike=True)
+    is_stale = {read.operation: read.is_stale for read in checks}
+    for mode in trial.head.modes:
+        name, added = mode.name, list(_additions(trial, mode))
+        lost, asked = share_of(added), [op for op in registers if op.mode == name]
+        unavailable = share_of((op.key, not op.is_answered) for op in asked)
+        stale = share_of((op.key, is_stale[op.index]) for op in asked if op.index in is_stale)
+        if asked or added:
+            yield CapDot(
+                mode=name,
+                fault=fault,
+                unavailable=unavailable.percent if asked else None,
+                stale=stale.percent if asked else None,
+                lost=lost.percent,
+                requests=len(asked),
+                keys=len({op.key for op in asked}),
+                additions=len(added),
+                unavailable_interval=unavailable.interval if asked else None,
+                stale_interval=_interval(stale, is_promised=mode.overlaps) if asked else None,
+                lost_interval=_interval(lost, is_promised=mode.conflicts is not Conflicts.LWW),
+            )
+
+
+def _interval(share: Share, *, is_promised: bool) -> Interval | None:
+    """The confidence interval; None for a 0 % that the store guarantees, which is no estimate."""
+    return None if is_promised and not share.percent else share.interval
+
+
+def _additions(trial: Trial, mode: ConsistencyMode) -> Iterator[tuple[Hashable, bool]]:
+    """Yield (set or counter, whether lost) for each acknowledged set addition or increment."""
+    if not mode.linearizable:
+        for number, one in enumerate(additions.sets_of(only(trial, SETS), mode)):
+            yield from ((number, element in one.lost) for element in sorted(one.acknowledged))
+        return
+    # An increment is lost if another one returned the same total, or if its total is above the
+    # counter's final value.
+    last = {
+        op.place: sum(map(int, op.shown or ())) for op in trial.last_reads if op.mode == mode.name
+    }
+    seen = set()
+    for op in only(trial, COUNTERS).operations:
+        if op.shown:
+            total = int(op.shown[0])
+            yield op.place, (op.place, total) in seen or total > last.get(op.place, 0)
+            seen.add((op.place, total))
+
+
+def only(trial: Trial, *workloads: str) -> Trial:
+    """A trial without the operations of other workloads."""
+    own = tuple(op for op in trial.operations if op.workload in workloads)
+    return replace(trial, operations=own)
+
+
+def nothing_lost(trial: Trial) -> RuleOutcome:
+    """Sets with siblings lose no acknowledged addition."""
+    return additions.nothing_lost(only(trial, SETS))
+
+
+class Matrix(Experiment):
+    """What every choice costs under every fault."""
+
+    id = "M"
+    name = "matrix"
+    hypothesis = (
+        "In a network split, every mode either leaves requests unanswered or allows stale reads and"
+        " conflicting writes. R, W, strict or sloppy, and the handling of conflicts decide which,"
+        " and how much."
+    )
+    faults = (
+        "A trial for each chosen of these: n1 n2 | n3 n4 n5; n1 | the rest; each node reaches only"
+        f" its two neighbours; {_DOWN} killed; {_DOWN} paused. Each node that runs has a client."
+    )
+    must_hold = (
+        "Modes that keep siblings lose no acknowledged addition under any fault. Strict reads with"
+        " R + W > N are never stale. The commands of the linearizable database have one order."
+    )
+    meets = (SIBLINGS, HINT, UNMET)
+    predicted = (
+        "From the ring, for the keys that were asked for: a request is answered if its coordinator"
+        " reaches R or W of the key's primaries (strict), or as many nodes (sloppy)."
+    )
+    calm_trials = frozenset({CALM})
+    safety = (nothing_lost,)
+
+    def __init__(
+        self, faults: Sequence[str] = FAULTS, *, light: bool = False, calm: bool = True
+    ) -> None:
+        """Plan a trial per fault. `light` uses half the keys; `calm` adds a fault-free trial."""
+        self._has_fault_free_trial = calm
+        self._is_light = light
+        self._faults = tuple(fault for fault in FAULTS if fault in faults)
+
+    @property
+    def command(self) -> str:
+        chosen = "" if self._faults == FAULTS else "".join(f" --fault {f}" for f in self._faults)
+        return f"dynamo chaos matrix{chosen}{' --light' * self._is_light}"
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        kind = CutKind(preferred(cuts))  # all of them would be three matrices
+        names = (CALM, *self._faults) if self._has_fault_free_trial else self._faults
+        load = _load(_LIGHT if self._is_light else _FULL, seed)
+        return tuple(_plan(name, HARDSHIPS[name], kind, load) for name in names)
+
+    def conclude(self, recording: Recording) -> Findings:
+        trials = recording.trials
+        dots = tuple(dot for one in trials for dot in costs(one, HARDSHIPS[one.name].title))
+        answered = as_the_ring_says([only(trial, REGISTERS) for trial in trials])
+        return replace(answered, observed=in_words(dots), cap=dots)
+
+
+def _plan(name: str, hardship: Hardship, kind: CutKind, load: Sequence[LoadSpec]) -> TrialPlan:
+    broken = hardship.fault
+    fault = (
+        Cut(ways=broken, kind=kind, said=hardship.title)
+        if isinstance(broken, frozenset)
+        else broken
+    )
+    return TrialPlan(
+        name=name,
+        title=hardship.title,
+        sides=hardship.sides,
+        clients=[
+            ClientPlan(name=f"at-{node}", side=side, nodes=(node,))
+            for side, nodes in hardship.sides.items()
+            for node in nodes
+        ],
+        node=_SLOW_HEARTBEATS,
+        load=load,
+        calm_s=_FAULT_FREE_S if fault else _FAULT_S,
+        faults=() if fault is None else (known(fault, _FAULT_S),),
+        frugal=True,
+    )

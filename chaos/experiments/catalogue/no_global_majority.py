@@ -1,0 +1,104 @@
+"""E3: every node reaches another part of the cluster: a ring of majorities, and a bridge."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.predictions.availability import WRITE
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
+from chaos.checkers.support.messages import stated
+from chaos.experiments.catalogue.half_split import MODES
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements.availability import as_the_ring_says
+from chaos.experiments.measurements.partitions import by_coordinator, changes_a_minute, soon_known
+from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
+from chaos.faults.links import CutKind, bridge, majorities_ring, preferred
+from chaos.faults.plans import Cut, known
+from chaos.workloads.registers import Registers
+
+RING, BRIDGE = "ring", "bridge"
+MIDDLE = "n3"
+
+SHAPES: Final = {
+    RING: (majorities_ring(NODES), "each sees itself and two neighbours"),
+    BRIDGE: (bridge(NODES[:2], MIDDLE, NODES[3:]), "n1 n2 | n4 n5, and n3 sees both"),
+}
+SIDES: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
+    RING: {RING: NODES},
+    BRIDGE: {"A": NODES[:2], BRIDGE: (MIDDLE,), "B": NODES[3:]},
+}
+CLIENTS: Final = {
+    RING: crew(SIDES[RING]),
+    BRIDGE: (
+        *crew({side: SIDES[BRIDGE][side] for side in "AB"}),
+        *crew({BRIDGE: (MIDDLE,)}, each=2),
+    ),
+}
+
+CHANGES_A_MINUTE_MAX: Final = 12.0
+"""Per node. A flapping detector changes at every heartbeat. A busy machine causes a false suspicion
+now and then, which is two changes."""
+
+STEADY: Final = "failure detection is steady while the split is"
+
+
+@each_trial
+def steady(trial: Trial) -> Findings:
+    """A node does not change its mind because its neighbours reach other nodes."""
+    changes = changes_a_minute(trial)
+    rule = stated(
+        STEADY,
+        trial,
+        f"a node marked another up or down {changes or 0:.1f} times a minute, on average; the limit"
+        f" is {CHANGES_A_MINUTE_MAX:g}",
+        holds=(changes or 0.0) <= CHANGES_A_MINUTE_MAX,
+        unknown="the nodes were not seen to detect the split" if changes is None else "",
+    )
+    figure = Measurement("changes between up and down, per node and minute", changes, predicted=0.0)
+    return Findings(rules=(rule,), figures=(figure,))
+
+
+def by_who_was_asked(trials: Sequence[Trial]) -> Findings:
+    """The writes that each node could answer."""
+    return Findings(tables=tuple(by_coordinator(trial, WRITE) for trial in trials))
+
+
+class NoGlobalMajority(Experiment):
+    """Every node sees another part of the cluster."""
+
+    id = "E3"
+    name = "no-global-majority"
+    hypothesis = (
+        "Nothing here needs a majority of the cluster, or nodes that agree on who is up: each"
+        " request needs primaries of its own key, as seen by the one node that coordinates it."
+    )
+    faults = (
+        "Twice: each node sees only its two neighbours in a ring, so that all see a majority and no"
+        f" two the same; and two sides that do not hear each other, with {MIDDLE} hearing both."
+    )
+    must_hold = (
+        "Failure detection is steady, no acknowledged write is lost, siblings are exact, strict"
+        " reads with R + W > N are never stale, and replicas converge."
+    )
+    meets = (SIBLINGS, HINT, UNMET)
+    predicted = (
+        "A sloppy request is answered wherever a node reaches R or W nodes. A strict read needs R"
+        " primaries that the asked node reaches. A strict write needs a primary that the asked node"
+        " reaches and that itself reaches W primaries."
+    )
+
+    expect = (as_the_ring_says, soon_known, steady, by_who_was_asked)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return tuple(
+            TrialPlan(
+                name=shape,
+                title=f"{shape}: {said}",
+                sides=SIDES[shape],
+                clients=CLIENTS[shape],
+                load=in_each(MODES, Registers, 45, keys=40),
+                faults=(known(Cut(ways=ways, kind=CutKind(preferred(cuts)), said=said), 8),),
+            )
+            for shape, (ways, said) in SHAPES.items()
+        )

@@ -1,0 +1,173 @@
+"""E4: what one node sends is lost, and what is sent to it arrives."""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final, NamedTuple
+
+from chaos.checkers.findings import Findings, Measurement, RuleOutcome, Table
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.windows import broken
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.measurements.availability import as_the_ring_says
+from chaos.experiments.measurements.partitions import soon_known
+from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.faults.links import CutKind, one_way, replies_only, requests_only
+from chaos.faults.plans import Cut, known
+from chaos.report.words import percent
+from chaos.workloads.registers import Registers
+
+MUTE, OTHERS = "n1", "others"
+SIDES = {"mute": (MUTE,), OTHERS: tuple(node for node in NODES if node != MUTE)}
+
+MODES = (
+    ConsistencyMode(r=2, w=2, sloppy=False),
+    ConsistencyMode(r=2, w=2, sloppy=True),
+    ConsistencyMode(r=1, w=3, sloppy=False),
+)
+
+ALL, REPLIES, REQUESTS = "all-lost", "replies-lost", "requests-lost"
+WAYS: Final = one_way([MUTE], NODES)
+LOST: Final = {
+    ALL: (WAYS, f"all that {MUTE} sends to others is lost"),
+    REPLIES: (
+        replies_only(WAYS),
+        f"what {MUTE} replies to others is lost, what it asks them is not",
+    ),
+    REQUESTS: (
+        requests_only(WAYS),
+        f"what {MUTE} asks others is lost, what it replies to them is not",
+    ),
+}
+
+ONCE: Final = "no write took effect twice"
+
+
+class Fate(NamedTuple):
+    """How many writes there were, how many were refused, and how many had an unknown outcome.
+
+    An unknown write was `done` if a read showed it or a replica holds it. None can vanish unseen,
+    because a client must have read a write to replace it.
+    """
+
+    writes: int
+    refused: int
+    unknown: int
+    done: int
+
+
+def fate(trial: Trial, writes: Iterable[Operation]) -> Fate:
+    """What became of these writes of a trial."""
+    own = list(writes)
+    seen = {value.text for state in trial.final for value in state.values}
+    seen |= {text for operation in trial.operations for text in operation.shown or ()}
+    unknown = [write for write in own if write.outcome is Outcome.INFO]
+    return Fate(
+        writes=len(own),
+        refused=sum(write.outcome is Outcome.FAIL for write in own),
+        unknown=len(unknown),
+        done=sum(write.written in seen for write in unknown),
+    )
+
+
+def _writes(trial: Trial, *, asked: Collection[str] = NODES) -> list[Operation]:
+    """The writes that were sent during the fault."""
+    window = broken(trial)
+    operations = window.of(trial) if window else ()
+    return [op for op in operations if op.is_write and op.node in asked]
+
+
+def unknown_are_done(trials: Sequence[Trial]) -> Findings:
+    """If only replies are lost, every write with an unknown outcome was stored."""
+    fates = {trial.name: fate(trial, _writes(trial)) for trial in trials}
+    silent = fates[REPLIES]
+    return Findings(
+        observed=f"Where only replies were lost, {silent.unknown} of"
+        f" {counted(silent.writes, 'write')} had an unknown outcome, and {silent.done} of these"
+        " were stored.",
+        figures=tuple(figure for name, of in fates.items() for figure in _figures(name, of)),
+        tables=(_table(trials),),
+    )
+
+
+def _figures(name: str, of: Fate) -> tuple[Measurement, ...]:
+    predicted, tolerance = (100.0, 2.0) if name == REPLIES else (None, None)
+    unknown, done = percent(of.unknown, of.writes), percent(of.done, of.unknown)
+    return (
+        Measurement("writes with an unknown outcome during the fault", unknown, "%", trial=name),
+        Measurement("of these, stored anyway", done, "%", predicted, tolerance, name),
+    )
+
+
+def _table(trials: Sequence[Trial]) -> Table:
+    return Table.of(
+        "What became of the writes",
+        "Those sent during the fault. Unknown: no acknowledgement came in time. Done: a read showed"
+        " the write later, or a replica holds it. A client that takes unknown for failed and"
+        " retries may write twice.",
+        (
+            {"trial": trial.name, "asked": side} | fate(trial, _writes(trial, asked=on))._asdict()
+            for trial in trials
+            for side, on in SIDES.items()
+        ),
+    )
+
+
+def done_once(trial: Trial) -> RuleOutcome:
+    """A write that was applied twice would be two siblings with the same value."""
+    held = sum(len(state.values) for state in trial.final)
+    writers = {op.written: (op.index,) for op in trial.operations}
+    return ruled(
+        ONCE,
+        trial,
+        is_safety=True,
+        kept=f"no replica held any of {counted(held, 'value')} twice in the end",
+        breaches=[
+            Breach(f"{text} is twice on {state.node}", writers.get(text, ()), node=state.node)
+            for state in trial.final
+            for text, count in Counter(v.text for v in state.values if not v.deleted).items()
+            if count > 1
+        ],
+        unknown=[] if trial.final else ["no node reported what it held in the end"],
+    )
+
+
+class OneWay(Experiment):
+    """One node is heard by nobody, and hears all."""
+
+    id = "E4"
+    name = "one-way"
+    hypothesis = (
+        "A link that is dead in one direction is as good as no link, and nodes detect that, because"
+        " heartbeats need a reply. A write whose acknowledgement is lost was stored, so its client"
+        " is told that the outcome is unknown."
+    )
+    faults = (
+        f"What {MUTE} sends is dropped, and what is sent to it arrives. Three trials drop all that"
+        " it sends, only its replies, and only its requests."
+    )
+    must_hold = (
+        "No write takes effect twice, no acknowledged write is lost, no refused one is seen,"
+        " siblings are exact, and replicas converge."
+    )
+    predicted = (
+        "A node reaches another only if both its requests and their replies get through. If only"
+        " replies are lost, every write with an unknown outcome was stored. If only requests are"
+        f" lost, {MUTE} looks healthy to the others, and another primary takes the writes that it"
+        " cannot coordinate."
+    )
+    safety = (done_once,)
+    expect = (as_the_ring_says, soon_known, unknown_are_done)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return tuple(
+            TrialPlan(
+                name=name,
+                title=said,
+                sides=SIDES,
+                load=in_each(MODES, Registers, 50, keys=60, read_fraction=0.3),
+                faults=(known(Cut(ways=ways, kind=CutKind.DROP, said=said)),),
+            )
+            for name, (ways, said) in LOST.items()
+        )

@@ -1,0 +1,148 @@
+"""E5: two nodes do not hear each other, and all others hear both."""
+
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement, RuleOutcome
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.recordings.windows import Window, noticed
+from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, rise
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.checkers.support.missed_writes import acknowledged
+from chaos.checkers.support.objects import placements
+from chaos.clusters.host.waiting import until
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements.availability import as_the_ring_says
+from chaos.experiments.measurements.partitions import known, stale_by_side
+from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.plan import NODES, TrialPlan
+from chaos.faults.links import CutKind, between, preferred
+from chaos.workloads.registers import Registers
+from chaos.workloads.workload import Workload
+
+ONE, OTHER = "n1", "n2"
+PAIR = frozenset((ONE, OTHER))
+SIDES = {ONE: (ONE,), OTHER: (OTHER,), "both": NODES[2:]}
+
+MODES = (
+    ConsistencyMode(r=2, w=2, sloppy=False),
+    ConsistencyMode(r=2, w=2, sloppy=True),
+    ConsistencyMode(r=1, w=1, sloppy=True),
+)
+
+CUT_S = 6.0
+RELAYED_S_MAX: Final = 20.0
+"""Anti-entropy runs once a second here, and needs two steps."""
+
+RELAYED: Final = "replicas converge through others while the cut lasts"
+
+EQUAL: Final = "equal while the cut lasted, after, s: "
+
+
+@each_trial
+def through_others(trial: Trial) -> Findings:
+    """How soon replicas were equal with the link still cut, and what repaired them."""
+    window = noticed(trial) or Window(0, 0)
+    hinted, mended = (rise(trial, names, *window) for names in (HINTS_DELIVERED, MENDED))
+    equal = {mode.name: trial.head.figures.get(f"{EQUAL}{mode.name}") for mode in MODES}
+    took = [s for s in equal.values() if s is not None]
+    when = f"{max(took):.1f} s after the last request" if len(took) == len(MODES) else "not in time"
+    return Findings(
+        observed=f"With the link still cut, all replicas were equal {when}. Other nodes had"
+        f" delivered {hinted:.0f} hints, and anti-entropy had repaired {mended:.0f} keys.",
+        rules=(relayed(trial),),
+        figures=(
+            *(
+                Measurement(f"equal after the last request, {mode}", s, "s")
+                for mode, s in equal.items()
+            ),
+            Measurement("hints delivered while the link was cut", hinted),
+            Measurement("keys that anti-entropy repaired meanwhile", mended),
+        ),
+    )
+
+
+def relayed(trial: Trial) -> RuleOutcome:
+    """Replicas became equal with the link still cut, and there were writes to relay."""
+    shared = {key for key, one in placements(trial).items() if PAIR.issubset(one.primaries)}
+    writes = acknowledged((known(trial) or Window(0, 0)).of(trial))
+    count = sum(write.node in PAIR and write.place in shared for write in writes)
+    return ruled(
+        RELAYED,
+        trial,
+        kept=f"{counted(count, 'write')} reached both {ONE} and {OTHER} despite the cut",
+        breaches=[
+            Breach(f"replicas in mode {mode.name} differed for {RELAYED_S_MAX:g} s")
+            for mode in trial.head.modes
+            if f"{EQUAL}{mode.name}" not in trial.head.figures
+        ],
+        unknown=[] if count else [f"nothing was written that {ONE} and {OTHER} both must hold"],
+    )
+
+
+class Partial(Experiment):
+    """Two nodes do not hear each other, all others hear both."""
+
+    id = "E5"
+    name = "partial"
+    hypothesis = (
+        "Two replicas that cannot reach each other are kept equal by nodes that reach both:"
+        " stand-ins deliver their hints, and anti-entropy goes through the third primary."
+    )
+    faults = (
+        f"All links between {ONE} and {OTHER} are cut. Clients write for {CUT_S:g} s more, then"
+        " they stop, while the cut lasts on."
+    )
+    must_hold = (
+        f"Within {RELAYED_S_MAX:g} s after the last request all replicas are equal, though the link"
+        " is still cut. No acknowledged write is lost, siblings are exact, and strict reads with R"
+        " + W > N are never stale."
+    )
+    predicted = (
+        "Every node reaches two primaries of each key, so every request is answered. Sloppy reads"
+        " may be stale until a hint is delivered; strict reads with R=W=2 never are."
+    )
+    expect = (as_the_ring_says, through_others, stale_by_side)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return (
+            TrialPlan(
+                name="partial",
+                title=f"{ONE} and {OTHER} do not hear each other",
+                modes=MODES,
+                sides=SIDES,
+                cut=preferred(cuts),
+                expected_s=CUT_S + 16,
+            ),
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        registers = [Registers(mode, keys=60, read_fraction=0.4) for mode in stage.plan.modes]
+        said = f"{ONE} and {OTHER} do not hear each other"
+        async with AsyncExitStack() as cut:
+            async with stage.load(*(Traffic(workload=each, rate_hz=60) for each in registers)):
+                await stage.last(2, "all is well")
+                broken = stage.cut(between(ONE, OTHER), CutKind(stage.plan.cut), f"{ONE} | {OTHER}")
+                await cut.enter_async_context(broken)
+                await stage.noticed()
+                await stage.last(CUT_S, said)
+            stage.say("no load, and the link is still cut: waiting until replicas are equal")
+            await _relayed(stage, registers)
+
+
+async def _relayed(stage: TrialContext, workloads: Sequence[Workload]) -> None:
+    """Record for each mode when the primaries of all its keys were equal."""
+    begun_s = stage.clock_s()
+    left = list(workloads)
+
+    async def none_left() -> bool:
+        for workload in tuple(left):
+            primaries = {place: stage.placements[place].primaries for place in workload.objects()}
+            if await stage.lab.observer.divergent(primaries, primaries) == 0:
+                stage.figures[f"{EQUAL}{workload.mode.name}"] = stage.clock_s() - begun_s
+                left.remove(workload)
+        return not left
+
+    await until(none_left, within_s=RELAYED_S_MAX)

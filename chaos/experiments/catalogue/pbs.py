@@ -1,0 +1,300 @@
+"""E18: how stale a read may be can be computed from the delays of the network."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from functools import cache
+from math import sqrt
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from chaos.checkers.findings import Findings, RuleOutcome, StalenessCurve, StalenessPoint, Table
+from chaos.checkers.predictions.staleness import Visibility, visibility
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Operation, Recording, Trial
+from chaos.checkers.recordings.windows import broken, quiet
+from chaos.checkers.rules.staleness import ReadCheck, read_checks
+from chaos.checkers.support.messages import Breach, ruled
+from chaos.checkers.support.objects import placements
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.measurements.delays import Delays
+from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
+from chaos.faults.links import Link, Stream, Toxic, latency
+from chaos.workloads.timed_reads import Looks, lag_note
+from chaos.workloads.traced import Traced
+
+WRITER, TRACER = "writer", "tracer"
+READERS: Final = {f"after{lag_ms}": lag_ms / 1000 for lag_ms in (5, 10, 25, 50, 100, 150)}
+"""A reader for each time after the acknowledgement."""
+
+RATES_HZ: Final = {
+    ConsistencyMode(r=1, w=1, sloppy=False): 11.0,
+    ConsistencyMode(r=1, w=2, sloppy=False): 11.0,
+    ConsistencyMode(r=2, w=1, sloppy=False): 11.0,
+    ConsistencyMode(r=2, w=2, sloppy=False): 3.0,
+}
+"""Writes a second, each read six times. With R + W > N no read is stale, so fewer will do."""
+
+TRACED: Final = ConsistencyMode(r=3, w=3, sloppy=False)
+TRACED_HZ: Final = 16.0
+
+KEYS: Final = 60
+CALM_S: Final = 3.0
+DELAYED_S: Final = 75.0
+
+JITTER_MS: Final = 5
+
+APART_MAX: Final = 2.0
+ERROR_MAX: Final = 0.8
+"""In percentage points."""
+
+OUTSIDE_MS_MAX: Final = 8.0
+"""The round trip between client and coordinator. The model assumes half for each way, and the
+curves rise by half a point each millisecond, so a busier machine blurs them."""
+
+TRIALS: Final = 2_000
+"""Simulated runs for each pair of a write path and a read path."""
+
+PREDICTED: Final = "staleness is what the delays predict"
+
+
+class Point(NamedTuple):
+    """The reads of one mode at one time after the write; `error` is their standard error."""
+
+    mode: ConsistencyMode
+    shown: StalenessPoint
+    error: float
+
+    @property
+    def apart(self) -> float:
+        return abs(self.shown.measured - self.shown.predicted)
+
+
+class Pbs(Experiment):
+    """Staleness is predictable."""
+
+    id = "E18"
+    name = "pbs"
+    hypothesis = (
+        "With R + W not above N, a read may miss the last write. How often it does, at each time"
+        " after the acknowledgement, follows from the delays between the nodes (Probabilistically"
+        " Bounded Staleness, VLDB 2012)."
+    )
+    faults = (
+        "Nothing is cut. On each of the 20 links between nodes requests take a time of their own,"
+        " from 10 to 200 ms, give or take 5; replies take none. Read repair, anti-entropy and"
+        " hinted handoff are off, so nothing but the write itself brings a value to a replica."
+    )
+    must_hold = (
+        "The share of reads that see the write is within 2 points of the prediction at each time"
+        " from 5 ms on; with R=2, W=2 no read is stale."
+    )
+    predicted = (
+        "By the WARS model, with the delays that traced requests met meanwhile: a read sees the"
+        " write if one of the replicas that answer it had the write when the read came by."
+    )
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return (
+            TrialPlan(
+                name="delayed",
+                title="every link has a delay of its own",
+                modes=(*RATES_HZ, TRACED),
+                clients=tuple(
+                    ClientPlan(name=name, side="roaming", nodes=NODES)
+                    for name in (WRITER, TRACER, *READERS)
+                ),
+                node={
+                    "read_repair": False,
+                    "anti_entropy": False,
+                    "hinted_handoff": False,
+                    "replica_timeout_s": 1.0,
+                },
+                expected_s=CALM_S + DELAYED_S + 14,
+            ),
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        looks = [Looks(mode, readers=READERS, keys=KEYS) for mode in RATES_HZ]
+        traced = Traced(TRACED)
+        await stage.prepare(*looks, traced)
+        placed = {(p.bucket, p.key): p for p in stage.placements.values()}
+        traced.locate(placed)
+        for each in looks:
+            each.locate(placed)
+        links = sorted(stage.lab.mesh.node_links)
+        stage.rng.shuffle(links)
+        trace = Traffic(workload=traced, rate_hz=TRACED_HZ, clients=(TRACER,))
+        async with stage.load(trace):
+            await stage.last(CALM_S, "measuring the ways without delay")
+        writes = [
+            Traffic(workload=each, rate_hz=RATES_HZ[each.mode], clients=(WRITER,)) for each in looks
+        ]
+        # The load ends before the delays do: what is under way must not arrive early.
+        async with (
+            stage.toxic("latency", _delays(links), "each link has its delay"),
+            stage.load(trace, *writes),
+        ):
+            await stage.last(DELAYED_S, "writing, and reading 5 to 150 ms after")
+
+    def conclude(self, recording: Recording) -> Findings:
+        trial = recording.trials[0]
+        window = broken(trial)
+        delayed = [*window.of(trial)] if window else []
+        delays = Delays.of(quiet(trial).of(trial), delayed)
+        points = _points(trial, delayed, delays)
+        return Findings(
+            observed=_in_words(points),
+            rules=(_as_predicted(trial, points, delays),),
+            staleness=tuple(
+                StalenessCurve(
+                    mode=mode.name, points=tuple(p.shown for p in points if p.mode == mode)
+                )
+                for mode in RATES_HZ
+            ),
+            tables=(_of_links(trial, delays),),
+        )
+
+
+def _delays(links: Sequence[Link]) -> dict[Link, list[Toxic]]:
+    """Delays spread evenly from 10 to 200 ms, so that many orders of arrival occur."""
+    step_ms = 200 / len(links)
+    return {
+        link: [latency(Stream.UPSTREAM, round(step_ms * number), JITTER_MS)]
+        for number, link in enumerate(links, start=1)
+    }
+
+
+def _points(trial: Trial, delayed: Iterable[Operation], delays: Delays) -> list[Point]:
+    looks = {op.index: op for op in delayed if op.note.startswith("lag_ms")}
+    by_point: dict[tuple[str, str], list[ReadCheck]] = defaultdict(list)
+    for read_check in read_checks(trial.operations, trial.head.modes):
+        look = looks.get(read_check.operation)
+        if look is not None and read_check.newest is not None:
+            by_point[look.mode, look.note].append(read_check)
+    expected = _Expected(trial, delays)
+    return [
+        _point(mode, lag_s, seen, [expected.chance(looks[s.operation], s, mode) for s in seen])
+        for mode in RATES_HZ
+        for lag_s in READERS.values()
+        if (seen := by_point[mode.name, lag_note(lag_s)])
+    ]
+
+
+def _point(
+    mode: ConsistencyMode, lag_s: float, seen: Sequence[ReadCheck], chances: Sequence[float]
+) -> Point:
+    count = len(seen)
+    return Point(
+        mode=mode,
+        shown=StalenessPoint(
+            after_ms=1000 * lag_s,
+            measured=100 * sum(read_check.shows_newest for read_check in seen) / count,
+            predicted=100 * sum(chances) / count,
+            reads=count,
+        ),
+        error=100 * sqrt(sum(chance * (1 - chance) for chance in chances)) / count,
+    )
+
+
+class _Expected:
+    """The model's prediction for each read, by its node, the write's node and the primaries."""
+
+    def __init__(self, trial: Trial, delays: Delays) -> None:
+        self._placements = placements(trial)
+        self._nodes = {op.index: op.node for op in trial.operations if op.is_write}
+        self._delays = delays
+        self._rng = np.random.default_rng(0)
+        self._visibility = cache(self._computed)
+
+    def chance(self, look: Operation, read_check: ReadCheck, mode: ConsistencyMode) -> float:
+        assert read_check.newest is not None
+        written_at = self._nodes[read_check.newest]
+        primaries = self._placements[look.place].primaries
+        curve = self._visibility(written_at, look.node, primaries, mode)
+        return curve.chance(read_check.since_newest_s)
+
+    def _computed(
+        self, written_at: str, read_at: str, primaries: tuple[str, ...], mode: ConsistencyMode
+    ) -> Visibility:
+        return visibility(
+            self._delays.writing(written_at, primaries, mode.w),
+            self._delays.reading(read_at, primaries, mode.r),
+            self._rng,
+            trials=TRIALS,
+        )
+
+
+def _as_predicted(trial: Trial, points: Sequence[Point], delays: Delays) -> RuleOutcome:
+    return ruled(
+        PREDICTED,
+        trial,
+        kept=f"{len(points)} figures are at most {max((p.apart for p in points), default=0):.1f}"
+        f" points from their predictions; the limit is {APART_MAX:g}",
+        breaches=[
+            Breach(
+                f"{p.mode.name}, {p.shown.after_ms:g} ms after: {p.shown.measured:.1f} % of"
+                f" {p.shown.reads} reads saw the write, predicted {p.shown.predicted:.1f} %"
+            )
+            for p in points
+            if p.apart > APART_MAX
+        ],
+        unknown=_doubts(trial, points, delays),
+    )
+
+
+def _doubts(trial: Trial, points: Sequence[Point], delays: Delays) -> list[str]:
+    """Why measurement and prediction cannot be compared, if they cannot."""
+    found = [] if points else ["nothing was read"]
+    looked_at = [mode for mode in trial.head.modes if mode in RATES_HZ]
+    if unseen := len(looked_at) * len(READERS) - len(points):
+        found.append(f"at {unseen} points there was no read")
+    if unsure := [p for p in points if p.error > ERROR_MAX]:
+        found.append(f"{len(unsure)} of {len(points)} points have too few reads")
+    if missing := delays.missing(trial.head.nodes):
+        found.append(f"{len(missing)} links were hardly measured: {' '.join(missing)}")
+    outside_ms = 1000 * float(np.median(delays.answer_s) + np.median(delays.asking_s))
+    if outside_ms > OUTSIDE_MS_MAX:
+        found.append(
+            f"requests took {outside_ms:.1f} ms between client and coordinator: the machine is too"
+            " busy for times like these"
+        )
+    return found
+
+
+def _in_words(points: Sequence[Point]) -> str:
+    spans = [
+        f"R={mode.r}, W={mode.w} {_from_to(own[0].shown.measured, own[-1].shown.measured)}"
+        for mode in RATES_HZ
+        if (own := [p for p in points if p.mode == mode])
+    ]
+    if not spans:
+        return "No read came at its time."
+    return (
+        f"From {points[0].shown.after_ms:g} to {points[-1].shown.after_ms:g} ms after the"
+        f" acknowledgement the share of reads that saw the write was {', '.join(spans)}; at most"
+        f" {max(p.apart for p in points):.1f} points from what the delays predict."
+    )
+
+
+def _from_to(first: float, last: float) -> str:
+    return f"{last:.0f} %" if f"{first:.0f}" == f"{last:.0f}" else f"{first:.0f} to {last:.0f} %"
+
+
+def _of_links(trial: Trial, delays: Delays) -> Table:
+    nodes = trial.head.nodes
+
+    def cell(a: str, b: str) -> str:
+        samples = delays.came_s.get((a, b))
+        return "" if samples is None or a == b else f"{1000 * float(np.median(samples)):.0f}"
+
+    return Table(
+        title="How long requests took",
+        said="Median milliseconds for a read to get from the row's node to the column's, as the"
+        " receipts of traced requests show. A reply took"
+        f" {1000 * delays.back_s:.1f} ms. The prediction is computed from these, and not from what"
+        " was configured for the links.",
+        columns=("", *nodes),
+        rows=tuple((a, *(cell(a, b) for b in nodes)) for a in nodes),
+    )

@@ -1,0 +1,222 @@
+"""E19: reading and writing at a majority is not linearizable."""
+
+from collections.abc import Mapping, Sequence
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from chaos.checkers.findings import Findings, Lanes, Measurement, RuleOutcome
+from chaos.checkers.linearizability.history_check import (
+    NotLinearizable,
+    Result,
+    Unknown,
+    check_each,
+)
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Operation, Trial
+from chaos.checkers.recordings.windows import broken
+from chaos.checkers.rules.staleness import read_checks
+from chaos.checkers.support.messages import counted, stated
+from chaos.checkers.support.objects import placements
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
+from chaos.faults.links import Stream, latency
+from chaos.workloads.races import Races
+
+WRITER, READERS = "writer", ("reader1", "reader2", "reader3", "reader4")
+
+QUORUM = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
+ONE = ConsistencyMode(r=1, w=1, sloppy=False, conflicts=Conflicts.LWW)
+ALL = ConsistencyMode(r=3, w=1, sloppy=False, conflicts=Conflicts.LWW)
+
+FAR: Final = "n1"
+"""Takes all writes; its requests to other nodes are slow."""
+
+KEYS: Final = 50
+"""For each mode; three in five have a primary on a given node of five."""
+
+RATE_HZ: Final = 3.5
+CALM_S: Final = 1.0
+DELAYED_S: Final = 6.5
+
+NEAR_MS: Final = (20, 20)
+FAR_MS: Final = (180, 20)
+"""Latency of requests between nodes, and jitter."""
+
+DELAYED: Final = f"requests take 0 to 40 ms, those of {FAR} 160 to 200 ms"
+
+DECIDED: Final = "linearizability was decided for each key"
+FOUND: Final = "a history that is not linearizable was found"
+
+
+class Tried(NamedTuple):
+    """The keys of one mode that were raced for; `stale` has the indexes of stale reads."""
+
+    mode: ConsistencyMode
+    operations: tuple[Operation, ...]
+    results: Mapping[tuple[str, str], Result]
+    stale: tuple[int, ...]
+
+    @property
+    def reads(self) -> int:
+        return sum(not operation.is_write for operation in self.operations)
+
+    @property
+    def broken(self) -> list[tuple[tuple[str, str], NotLinearizable]]:
+        """Keys that have no order, the clearest first."""
+        found = [(k, r) for k, r in self.results.items() if isinstance(r, NotLinearizable)]
+        return sorted(found, key=lambda one: self._unclear(one[1]))
+
+    def _unclear(self, proof: NotLinearizable) -> tuple[int, bool, float]:
+        """A clear proof has few operations, two readers, and a long time between them."""
+        used = [op for op in self.operations if op.index in proof.operations and not op.is_write]
+        readers = {op.client for op in used}
+        apart_s = used[-1].invoked_s - used[0].returned_s if used else 0.0
+        return len(proof.operations), len(readers) == 1, -apart_s
+
+    @property
+    def share(self) -> float | None:
+        """Percent of the keys that have no order; None if none was tried."""
+        return 100 * len(self.broken) / len(self.results) if self.results else None
+
+
+@each_trial
+def no_register(trial: Trial) -> Findings:
+    """For each mode, the stale reads and the keys that are not linearizable."""
+    tried = {mode: _tried(trial, mode) for mode in trial.head.modes}
+    results = [result for each in tried.values() for result in each.results.values()]
+    unknown = sum(isinstance(result, Unknown) for result in results)
+    decided = f"the search ended for {len(results) - unknown} of {counted(len(results), 'key')}"
+    return Findings(
+        observed="These figures count only the keys that were raced for during the delay. "
+        + " ".join(
+            f"With R={mode.r}, W={mode.w}, {len(of.stale)} of {counted(of.reads, 'read')} were"
+            f" stale, and {len(of.broken)} of {counted(len(of.results), 'key')} not linearizable."
+            for mode, of in tried.items()
+        ),
+        rules=(
+            _found(trial, tried[QUORUM]),
+            stated(DECIDED, trial, decided, unknown=decided if unknown else ""),
+        ),
+        figures=tuple(
+            Measurement(f"keys that are not linearizable, {mode.name}", of.share, "%", none, none)
+            for mode, of in tried.items()
+            for none in [0.0 if mode == ALL else None]
+        ),
+        lanes=tuple(
+            _drawn(trial, of, *of.broken[0]) for of in (tried[QUORUM], tried[ONE]) if of.broken
+        ),
+    )
+
+
+class QuorumIsNotAtomic(Experiment):
+    """Quorums of two out of three are not linearizable."""
+
+    id = "E19"
+    name = "quorum-is-not-atomic"
+    hypothesis = (
+        "With strict R=W=2 of N=3, a read shows every write acknowledged before it. Yet the store"
+        " is not linearizable: while a write is under way, one reader may see the new value and a"
+        " later reader the old one."
+    )
+    faults = (
+        "Nothing is cut. Requests between nodes take 0 to 40 ms, those of n1 160 to 200 ms. Writes"
+        " go through n1, so for a while only n1 has them. Read repair is off."
+    )
+    must_hold = (
+        "With strict quorums and R + W > N, no read misses a write that was acknowledged before it"
+        " began. Replicas converge."
+    )
+    predicted = (
+        "R=2, W=2: many keys are not linearizable, but no read is stale. R=1, W=1: nearly all keys"
+        " are not, and many reads are stale. R=3, W=1: all keys are linearizable here, because"
+        " every read asks n1; but one dead node would stop all such reads."
+    )
+    expect = (no_register,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return (
+            TrialPlan(
+                name="races",
+                title="requests between nodes delayed, those of n1 more",
+                modes=(QUORUM, ONE, ALL),
+                clients=tuple(
+                    ClientPlan(name=name, side="roaming", nodes=NODES)
+                    for name in (WRITER, *READERS)
+                ),
+                node={"read_repair": False},
+                expected_s=CALM_S + DELAYED_S + 8,
+            ),
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        races = [
+            Races(mode, readers=READERS, written_at=FAR, keys=KEYS) for mode in stage.plan.modes
+        ]
+        await stage.prepare(*races)
+        for each in races:
+            each.locate({(p.bucket, p.key): p for p in stage.placements.values()})
+        traffics = [Traffic(workload=each, rate_hz=RATE_HZ, clients=(WRITER,)) for each in races]
+        delays = {
+            link: [latency(Stream.UPSTREAM, *(FAR_MS if link.source == FAR else NEAR_MS))]
+            for link in stage.lab.mesh.node_links
+        }
+        async with stage.load(*traffics):
+            await stage.last(CALM_S, "all is well")
+            async with stage.toxic("latency", delays, DELAYED):
+                await stage.last(DELAYED_S, "a writer and four readers race for key after key")
+
+
+def _tried(trial: Trial, mode: ConsistencyMode) -> Tried:
+    window = broken(trial)
+    raced = {op.place for op in (window.of(trial) if window else ()) if op.mode == mode.name}
+    operations = tuple(op for op in trial.operations if op.place in raced)
+    return Tried(
+        mode=mode,
+        operations=operations,
+        results=check_each(operations),
+        stale=tuple(s.operation for s in read_checks(operations, trial.head.modes) if s.is_stale),
+    )
+
+
+def _found(trial: Trial, tried: Tried) -> RuleOutcome:
+    """Without such a history, the races were not close enough to show anything."""
+    count = f"{len(tried.broken)} of {counted(len(tried.results), 'key')}"
+    said = f"{count} with R=2, W=2 are not linearizable"
+    outcome = stated(FOUND, trial, said, unknown="" if tried.broken else said)
+    return replace(outcome, evidence=tried.broken[0][1].operations if tried.broken else ())
+
+
+def _drawn(trial: Trial, tried: Tried, place: tuple[str, str], clearest: NotLinearizable) -> Lanes:
+    """The requests of the proof, among the others for that key."""
+    own = [op for op in tried.operations if op.place == place]
+    proof = sorted(
+        (op for op in own if op.index in clearest.operations), key=attrgetter("invoked_s")
+    )
+    seen_s = max((op.returned_s for op in proof if not op.is_write), default=trial.head.duration_s)
+    primaries = placements(trial)[place].primaries
+    asked = ", ".join(dict.fromkeys(f"{op.client} asked {op.node}" for op in proof if not op.note))
+    return Lanes(
+        trial=trial.name,
+        title=f"{tried.mode.name}: no order explains what was seen of {place[1]}",
+        said=f"{clearest.said} {place[1]} lives on {' '.join(primaries)}; {asked}.{_why(proof)}",
+        operations=tuple(op.index for op in own if op.invoked_s <= seen_s),
+        highlight=clearest.operations,
+    )
+
+
+def _why(proof: Sequence[Operation]) -> str:
+    """Explains the proof: the write was either acknowledged or still under way."""
+    write = max((op for op in proof if op.is_write), key=attrgetter("invoked_s"), default=None)
+    reads = [op for op in proof if not op.is_write]
+    if write is None or not reads:
+        return ""
+    if write.returned_s <= reads[-1].invoked_s:
+        return " The write had been acknowledged by one primary, and the read asked another."
+    return (
+        f" The write had been sent to {write.node} at {write.invoked_s:.3f} s and was still under"
+        f" way until {write.returned_s:.3f} s: one reader got an answer from a primary that had it,"
+        " the other, later, only from primaries that had not."
+    )

@@ -1,0 +1,88 @@
+"""E28: a read repairs a replica that is behind, with hints and anti-entropy off."""
+
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.support.messages import stated
+from chaos.clusters.host.waiting import until
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.run_plan import play
+from chaos.faults.plans import Killed, Scheduled
+from chaos.workloads.registers import Registers
+
+STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
+KEYS: Final = 100
+
+MENDED_S_MAX: Final = 10.0
+
+BEHIND: Final = "keys that replicas held unlike before they were read"
+LEFT: Final = "keys that they hold unlike afterwards"
+MENDED: Final = "one read repairs the replicas of its key"
+
+
+@each_trial
+def mended(trial: Trial) -> Findings:
+    """Compare the keys that differed before the reads with those that differ after them."""
+    before, after = (int(trial.head.figures.get(name, 0)) for name in (BEHIND, LEFT))
+    said = f"{before} of {KEYS} keys differed when the node was back; {after} after one read each"
+    unknown = "" if before else "no replica had missed anything"
+    return Findings(
+        observed=f"{said}.",
+        rules=(stated(MENDED, trial, said, holds=not after, unknown=unknown),),
+        figures=(
+            Measurement("keys that differed", before),
+            Measurement("of these, after the reads", after),
+        ),
+    )
+
+
+class ReadRepair(Experiment):
+    """Reads repair the replicas that they find behind."""
+
+    id = "E28"
+    name = "read-repair"
+    hypothesis = (
+        "A read is answered by two replicas and compared with the third a moment later. A replica"
+        " that is behind gets the newest state, so hot keys are repaired without hints or"
+        " anti-entropy."
+    )
+    faults = (
+        "A node is killed while clients write, and comes back. Hints and anti-entropy are off, so"
+        " only reads can repair it. Then each key is read once."
+    )
+    must_hold = "All replicas are equal after the reads, and nothing acknowledged is lost."
+    predicted = "Three in five of the keys that were written have a replica on the dead node."
+    expect = (mended,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return (
+            TrialPlan(
+                name="missed",
+                title="a node missed some seconds of writes",
+                load=in_each((STRICT,), Registers, 80, keys=KEYS, read_fraction=0.0),
+                faults=[Scheduled(fault=Killed(nodes=(Random(seed).choice(NODES),)), lasts_s=4.0)],
+                after_s=0.0,
+                node={"anti_entropy": False, "hinted_handoff": False, "hint_age_s_max": 1.0},
+            ),
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        await play(stage)
+        await stage.noticed()
+        stage.figures[BEHIND] = await stage.differing()
+        stage.say("reading each key once")
+        [client, *_] = stage.clients.values()
+        for _, bucket, key in stage.placements:
+            await client.get(STRICT, "read once", bucket, key, client.draw_node(stage.rng))
+
+        async def all_mended() -> bool:
+            stage.figures[LEFT] = await stage.differing()
+            return not stage.figures[LEFT]
+
+        await until(all_mended, within_s=MENDED_S_MAX)

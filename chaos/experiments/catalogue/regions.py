@@ -1,0 +1,183 @@
+"""E41: the link between two regions is cut under load, and then a region is lost."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from chaos.checkers.findings import Findings, RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Recording, StoreKind, Trial
+from chaos.checkers.rules import (
+    convergence,
+    datatypes,
+    fault_effects,
+    health,
+    lost_writes,
+    redis_clients,
+    resurrection,
+    sibling_sets,
+    web_sessions,
+)
+from chaos.checkers.rules.coverage import SIBLINGS
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.errors import ClusterError
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.plan import TrialPlan, in_each
+from chaos.experiments.trial.run_plan import play, traffics_of
+from chaos.faults.links import CutKind, preferred, split
+from chaos.faults.plans import Cut, Scheduled
+from chaos.workloads.cart import Cart
+from chaos.workloads.counters import Tallies
+from chaos.workloads.deletes import Deletes
+from chaos.workloads.logins import Logins
+from chaos.workloads.redis_clients import REDIS, RedisClients
+from dynamo.client.client import Client
+from dynamo.errors import DynamoError
+
+SIDES: Final = {region: tuple(f"{region}.n{n}" for n in (1, 2, 3)) for region in ("eu", "us")}
+REGION_NODES: Final = (*SIDES["eu"], *SIDES["us"])
+
+CUT_S: Final = 10.0
+BEFORE_LOSS_S: Final = 2.0
+LAG: Final = "lag that us reported last, s"
+
+_LAG_SLACK_S: Final = 1.5
+"""A lag that exceeds the outage by more would excuse any loss."""
+
+_HTTP: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+_COUNTERS: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.COUNTER)
+
+
+class TwoRegions(Experiment):
+    """Two regions go on alone, and one of them is lost."""
+
+    id = "E41"
+    name = "regions"
+    title = "Two regions go on alone, and one of them is lost"
+    hypothesis = (
+        "No request waits for another region, and regions converge after an outage. A region that"
+        " is lost takes with it only the writes within the lag that it reported."
+    )
+    faults = (
+        "Two regions are 40 ms apart each way. Their link is cut. In the second trial it is cut,"
+        " and then all nodes of us are killed for good."
+    )
+    must_hold = "No request fails, carts merge, counters are exact, and a logout holds."
+    meets = (SIBLINGS,)
+    predicted = "Nothing."
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        cut = Cut(ways=split([*SIDES.values()]), kind=CutKind(preferred(cuts)), said="eu | us")
+        both_doors = (
+            *in_each([_HTTP], Cart, 12),
+            *in_each([_HTTP], Deletes, 12),
+            *in_each([_COUNTERS], Tallies, 12, keys=3),
+            *in_each([REDIS], RedisClients, 18, name="counters", keys=3),
+            *in_each([REDIS], Logins, 18, keys=250, logout_fraction=0.4),
+        )
+        return tuple(
+            TrialPlan(
+                name=name,
+                title=title,
+                store=StoreKind.REGIONS,
+                nodes=REGION_NODES,
+                sides=SIDES,
+                parameters={"claims": "each"},
+                load=load,
+                faults=[Scheduled(fault=cut, lasts_s=lasts_s)],
+                calm_s=3.0,
+            )
+            for name, title, load, lasts_s in (
+                ("cut", "the link is cut", both_doors, CUT_S),
+                ("lost", "us is lost", in_each([REDIS], Logins, 30, keys=300), BEFORE_LOSS_S),
+            )
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        await (play(stage) if stage.plan.name == "cut" else _lose_us(stage))
+
+    def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
+        always = (fault_effects.probes_passed, fault_effects.check, health.check, none_fails)
+        if trial.name == "lost":
+            return [rule(trial) for rule in (*always, within_the_lag)]
+        of_siblings = (lost_writes.check, sibling_sets.check, resurrection.check)
+        return [
+            *(
+                rule(trial)
+                for rule in (*always, *of_siblings, web_sessions.check, convergence.check)
+            ),
+            datatypes.check(_only(trial, "tallies")),
+            redis_clients.check(_only(trial, "counters")),
+        ]
+
+    def conclude(self, recording: Recording) -> Findings:
+        said = [none_fails(recording.trials[0]).said, within_the_lag(recording.trials[1]).said]
+        return Findings(observed=f"With the link cut, {said[0]}. With us lost, {said[1]}.")
+
+
+async def _lose_us(stage: TrialContext) -> None:
+    (cut,) = stage.plan.faults
+    async with stage.load(*traffics_of(stage.plan)):
+        await stage.last(stage.plan.calm_s, "all is well")
+        async with stage.broken(cut.fault) as said:
+            await stage.last(cut.lasts_s, said)
+            stage.mark("asked")
+            try:
+                async with Client([stage.lab.nodes["us.n1"].url]) as client:
+                    (eu,) = (await client.regions.status()).regions
+            except DynamoError as error:
+                raise ClusterError(f"us does not tell its lag: {error}") from error
+            if eu.lag_ms is not None:
+                stage.figures[LAG] = eu.lag_ms / 1000
+            await asyncio.gather(*map(stage.kill_for_good, SIDES["us"]))
+            stage.members = SIDES["eu"]
+        await stage.last(stage.plan.after_s, "eu goes on alone")
+
+
+def _only(trial: Trial, workload: str) -> Trial:
+    """The writes of one workload, and its last reads. Other replies may be stale across regions."""
+    own = (one for one in trial.operations if one.workload == workload and one.is_write)
+    writes = tuple(replace(one, shown=None) for one in own)
+    places = {one.place for one in writes}
+    reads = tuple(read for read in trial.last_reads if read.place in places)
+    return replace(trial, operations=writes, last_reads=reads)
+
+
+def none_fails(trial: Trial) -> RuleOutcome:
+    """Every request to a region that lives is answered."""
+    lost_s = trial.head.mark_s("asked") or trial.head.duration_s
+    asked = [one for one in trial.operations if one.side == "eu" or one.returned_s < lost_s]
+    return ruled(
+        "no request fails",
+        trial,
+        kept=f"all {counted(len(asked), 'request')} were answered",
+        broken=f"of {counted(len(asked), 'request')} failed",
+        breaches=[Breach(f"{told(o)}: {o.error}", (o.index,)) for o in asked if not o.is_answered],
+    )
+
+
+def within_the_lag(trial: Trial) -> RuleOutcome:
+    """Eu lacks only writes of us that were acknowledged within the lag."""
+    lost, lag_s = web_sessions.lost(trial), trial.head.figures.get(LAG)
+    asked_s = trial.head.mark_s("asked") or 0.0
+    breaches = [
+        Breach(f"{told(one)} is lost, {asked_s - one.returned_s:.2f} s before", (one.index,))
+        for one in lost
+        if one.side == "eu" or (lag_s is not None and one.returned_s < asked_s - lag_s)
+    ]
+    unknown = web_sessions.unread(trial) + ([] if lost else ["nothing was lost"])
+    if lag_s is None or lag_s > BEFORE_LOSS_S + _LAG_SLACK_S:
+        unknown.append(f"the lag, {lag_s} s, says nothing about an outage of {BEFORE_LOSS_S:g} s")
+    oldest_s = max((asked_s - one.returned_s for one in lost), default=0.0)
+    return ruled(
+        "what is lost with a region is within its lag",
+        trial,
+        is_safety=True,
+        kept=f"{counted(len(lost), 'write')} had not crossed, the oldest {oldest_s:.2f} s old; us"
+        f" had reported a lag of {lag_s or 0:.2f} s",
+        breaches=breaches,
+        unknown=unknown,
+    )

@@ -1,0 +1,126 @@
+"""E17: a lost machine is removed while another node is away, which then comes back."""
+
+import asyncio
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import Final
+
+from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.support.messages import Breach, ruled
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.measurements.moves import by_phase
+from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.faults.links import Link, Stream, latency
+from chaos.workloads.registers import Registers
+from dynamo.errors import DynamoError
+
+MODES: Final = (ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=2, sloppy=True))
+
+WATCHED_S: Final = 5.0
+_LOOK_S: Final = 0.05
+_LATE: Final = (latency(Stream.UPSTREAM, 500),)
+
+BACK: Final = "nodes that take the removed node for a member"
+FORGOT: Final = "times that a node had known of the removal, and did no more"
+REMOVED: Final = "a removed node stays removed"
+
+
+def stays_removed(trial: Trial) -> RuleOutcome:
+    """No node lists the removed one as a member again."""
+    back, forgot = (int(trial.head.figures.get(name, 0)) for name in (BACK, FORGOT))
+    return ruled(
+        REMOVED,
+        trial,
+        is_safety=True,
+        kept="no node lists it as a member, not even the one that missed the removal",
+        breaches=[
+            *[Breach("a node lists it as a member in the end")] * back,
+            *[Breach("a node knew of the removal and forgot it")] * forgot,
+        ],
+        unknown=[] if FORGOT in trial.head.figures else ["the members were not checked"],
+    )
+
+
+class RemovedNode(Experiment):
+    """A machine is lost and removed, and another node has not heard of it."""
+
+    id = "E17"
+    name = "removed-node"
+    hypothesis = (
+        "A removed node stays removed, even if a node returns that still lists it as a member."
+        " Gossip keeps the newest state, not the one that arrives last."
+    )
+    faults = (
+        "A node is killed. Meanwhile another is lost for good, with its disk, and an operator"
+        " removes it from the cluster. Then the first comes back with all that it knew, and is"
+        " heard before it hears: requests to it take half a second."
+    )
+    must_hold = (
+        "No node lists the removed one as a member; nothing acknowledged is lost, siblings are"
+        " exact, and all keys are on three of the four nodes that are left."
+    )
+    safety = (stays_removed,)
+    expect = (by_phase,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        plan = TrialPlan(
+            name="removed",
+            title="one node is away, and another is lost",
+            load=in_each(MODES, Registers, 50, keys=40),
+            convergence_s_max=60.0,
+        )
+        return (plan,)
+
+    async def perform(self, stage: TrialContext) -> None:
+        away, gone = stage.rng.sample(NODES, 2)
+        traffics = [Traffic(workload=flow.make(), rate_hz=flow.rate_hz) for flow in stage.plan.load]
+        async with stage.load(*traffics):
+            await stage.last(stage.plan.calm_s, "all is well")
+            # Otherwise a request might tell it of the removal before it has gossiped.
+            late = {Link(node, away): _LATE for node in NODES if node not in (away, gone)}
+            async with stage.toxic("latency", late, f"late requests to {away}"), stage.killed(away):
+                await stage.lose(gone)
+                await stage.noticed()
+                await stage.remove(gone)
+                await stage.last(1, f"{gone} is removed, and {away} does not know")
+            stage.say(f"{away} is back, and took {gone} for a member")
+            await _watch(stage, gone)
+            await stage.moved()
+
+
+async def _watch(stage: TrialContext, gone: str) -> None:
+    """Count the nodes that learn of the removal and then lose it again through gossip."""
+    until_s = stage.clock_s() + WATCHED_S
+    knows, forgot = set[str](), 0
+    while stage.clock_s() < until_s:
+        for node in stage.serving:
+            try:
+                members = await stage.lab.observer.members(node)
+            except DynamoError:
+                continue  # a busy machine, or a crash that another rule reports
+            if gone not in members:
+                knows.add(node)
+            elif node in knows:
+                knows.remove(node)
+                forgot += 1
+        await asyncio.sleep(_LOOK_S)
+    # Gossip may undo and redo it between two polls, or while the other node is still starting.
+    logged = sum(_revivals(stage.lab.nodes[node].log_path, gone) for node in stage.serving)
+    stage.figures |= {FORGOT: max(forgot, logged), BACK: len(stage.serving) - len(knows)}
+
+
+def _revivals(log: Path, member: str) -> int:
+    """How often a node has logged another state of a member after `removed`."""
+    states = []
+    for line in log.read_text(errors="replace").splitlines():
+        with suppress(ValueError):
+            match json.loads(line):
+                case {"member": name, "state": state} if name == member:
+                    states.append(state)
+    return sum(before == "removed" != after for before, after in pairwise(states))

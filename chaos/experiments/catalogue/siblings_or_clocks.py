@@ -1,0 +1,242 @@
+"""E6: what clocks throw away and siblings keep."""
+
+import asyncio
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from chaos.checkers.findings import Findings, Lanes, RuleOutcome, Table
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.windows import broken, quiet
+from chaos.checkers.support.messages import Breach, ruled
+from chaos.experiments.catalogue.half_split import SIDES, halves
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements.additions import (
+    NOTHING_LOST,
+    called,
+    left,
+    lost_figure,
+    nothing_lost,
+)
+from chaos.experiments.trial.plan import ClientPlan, LoadSpec, TrialPlan
+from chaos.faults.links import preferred
+from chaos.workloads.elements import SetOutcome, changes, set_outcome
+from chaos.workloads.set_add import SetAdd
+
+CALM_S: Final = 3.0
+CUT_S: Final = 4.0
+RATE_HZ: Final = 25.0
+"""Of all five clients together, to each set."""
+
+KEPT: Final = NOTHING_LOST
+LOST: Final = "last write wins loses acknowledged additions"
+
+
+class Variant(NamedTuple):
+    """One way to keep a set. With `is_locked`, additions hold a lock that no split affects."""
+
+    mode: ConsistencyMode
+    is_locked: bool = False
+
+    @property
+    def name(self) -> str:
+        return called(self.mode) + ", with a perfect lock" * self.is_locked
+
+    @property
+    def flow(self) -> LoadSpec:
+        workload = _locked if self.is_locked else SetAdd
+        return LoadSpec(workload=workload, mode=self.mode, rate_hz=RATE_HZ, at_random=True)
+
+    @property
+    def place(self) -> tuple[str, str]:
+        """Bucket and key of its set."""
+        [(_, *place)] = self.flow.make().objects()
+        return place[0], place[1]
+
+    def operations(self, trial: Trial) -> list[Operation]:
+        """The requests for its set."""
+        place = self.place
+        return [op for op in trial.operations if op.place == place]
+
+    def outcome(self, trial: Trial) -> SetOutcome:
+        """What became of its set."""
+        return set_outcome(self.operations(trial), left(trial, self.place, self.mode.conflicts))
+
+
+def _locked(mode: ConsistencyMode) -> SetAdd:
+    return SetAdd(mode, lock=asyncio.Lock(), name="set-add-locked")
+
+
+SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
+STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
+
+VARIANTS: Final = (
+    Variant(SLOPPY),
+    Variant(SLOPPY, is_locked=True),
+    Variant(STRICT),
+    Variant(STRICT, is_locked=True),
+    Variant(ConsistencyMode(r=1, w=1, sloppy=True)),
+    Variant(ConsistencyMode(r=2, w=2, sloppy=True)),
+)
+
+Found = Mapping[Variant, SetOutcome]
+
+
+@each_trial
+def what_was_lost(trial: Trial) -> Findings:
+    """The additions that each variant lost, and why."""
+    found = {each: each.outcome(trial) for each in VARIANTS}
+    kept = nothing_lost(trial, [*_untried(trial, _with(found, Conflicts.SIBLINGS))])
+    return Findings(
+        observed=_in_words(found),
+        rules=(kept, _lost(trial, found)),
+        figures=tuple(
+            lost_figure(f"additions lost, {each.name}", each.mode, of.lost_percent)
+            for each, of in found.items()
+        ),
+        lanes=tuple(_lanes(trial, found)),
+        tables=(_table(trial, found),),
+    )
+
+
+class SiblingsOrClocks(Experiment):
+    """What clocks throw away and siblings keep.
+
+    The protocol is that of Kyle Kingsbury's "Call me maybe: Riak" (2013).
+    """
+
+    id = "E6"
+    name = "siblings-or-clocks"
+    hypothesis = (
+        "Last write wins loses acknowledged additions to a set: in a network split, and whenever"
+        " two clients race, even if the clocks agree. A perfect lock stops the races but not the"
+        " losses of the split. If concurrent sets are kept as siblings and readers merge them,"
+        " nothing is lost."
+    )
+    faults = (
+        "Five clients, one for each node, add elements to the same set: read it, add one, write it."
+        " In the middle of it n1 n2 are cut off from n3 n4 n5."
+    )
+    must_hold = "With siblings every acknowledged addition is in the set in the end."
+    predicted = (
+        "Siblings lose nothing and answer both sides. Last write wins with a sloppy quorum loses"
+        " the additions of one side of the split, and those that raced. With a strict quorum, the"
+        " side with fewer of the set's primaries is refused instead; races remain unless a lock"
+        " prevents them."
+    )
+    expect = (what_was_lost,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        clients = [
+            ClientPlan(name=f"c{node[1:]}", side=side, nodes=(node,))
+            for side, nodes in SIDES.items()
+            for node in nodes
+        ]
+        load, cut = [variant.flow for variant in VARIANTS], [preferred(cuts)]
+        return halves(cut, load, CUT_S, clients=clients, calm_s=CALM_S, after_s=CALM_S)
+
+
+def _with(found: Found, conflicts: Conflicts) -> Found:
+    return {variant: of for variant, of in found.items() if variant.mode.conflicts is conflicts}
+
+
+def _lost(trial: Trial, found: Found) -> RuleOutcome:
+    """The hypothesis, for sloppy quorums; with strict ones a loss depends on chance."""
+    sloppy = {v: of for v, of in _with(found, Conflicts.LWW).items() if v.mode.sloppy}
+    return ruled(
+        LOST,
+        trial,
+        kept=f"lost with {_shares(sloppy)}",
+        breaches=[
+            Breach(f"{variant.name} lost none of {len(of.acknowledged)} additions")
+            for variant, of in sloppy.items()
+            if not of.lost
+        ],
+        unknown=[*_untried(trial, sloppy)],
+    )
+
+
+def _untried(trial: Trial, found: Iterable[Variant]) -> Iterator[str]:
+    """Sets to which a side added nothing during the split."""
+    window = broken(trial)
+    for variant in found:
+        sides = {
+            op.side
+            for op in (window.of(trial) if window else ())
+            if op.place == variant.place and op.is_write and op.outcome is Outcome.OK
+        }
+        if missing := sorted(set(trial.head.sides) - sides):
+            yield f"{variant.name}: nothing was added on side {' or '.join(missing)} of the split"
+
+
+def _shares(found: Found) -> str:
+    return "; ".join(
+        f"{variant.name}: {len(of.lost)} of {len(of.acknowledged)} ({of.lost_percent:.0f} %)"
+        for variant, of in found.items()
+    )
+
+
+def _in_words(found: Found) -> str:
+    kept = _with(found, Conflicts.SIBLINGS).values()
+    lost = sum(len(of.lost) for of in kept)
+    added = sum(len(of.acknowledged) for of in kept)
+    return (
+        f"Of {added} additions acknowledged with siblings {lost} were lost. Additions lost with"
+        f" {_shares(_with(found, Conflicts.LWW))}."
+    )
+
+
+def _table(trial: Trial, found: Found) -> Table:
+    return Table.of(
+        "What became of the elements",
+        "A client reads the set and writes it back with one more element. If two do that at the"
+        " same time, or on two sides of a split, the clock keeps one set. A race loses one element,"
+        " and a split all that one side added. The lock stops races: unlike a real one, it works"
+        " across the split. Found: in the set in the end, though not acknowledged.",
+        (
+            {
+                "set": variant.name,
+                "tried": len(reads),
+                "acknowledged": len(of.acknowledged),
+                "lost": len(of.lost),
+                "found": len(of.unacknowledged),
+                "siblings at most": max((len(read.shown or ()) for read in reads), default=0),
+            }
+            for variant, of in found.items()
+            for reads in [[op for op in variant.operations(trial) if not op.is_write]]
+        ),
+    )
+
+
+def _lanes(trial: Trial, found: Found) -> Iterator[Lanes]:
+    """A loss by the split, where the lock rules out races, and one by a race before the split."""
+    raced, locked, *_ = VARIANTS
+    for variant, how, window in (
+        (locked, "by the split", broken(trial)),
+        (raced, "in a race", quiet(trial)),
+    ):
+        for lost, kept in _forks(variant.operations(trial), found[variant]):
+            if window and window.holds(lost.returned_s):
+                shown = {lost.based_on, lost.index, kept.based_on, kept.index}
+                yield Lanes(
+                    trial=trial.name,
+                    title=f"{variant.name}: how an element was lost {how}",
+                    said=f"{lost.client} on side {lost.side} and {kept.client} on side {kept.side}"
+                    f" read the same set, and each added an element. #{lost.index} was acknowledged"
+                    f" at {lost.returned_s:.3f} s. Its element is gone, because #{kept.index}, or a"
+                    " write based on it, had the latest timestamp in the end.",
+                    operations=tuple(sorted(index for index in shown if index is not None)),
+                    highlight=(lost.index, kept.index),
+                )
+                break
+
+
+def _forks(own: Sequence[Operation], of: SetOutcome) -> Iterator[tuple[Operation, Operation]]:
+    """Pairs of a lost addition and a surviving one whose clients had read the same set."""
+    read: dict[int | None, object] = {op.index: op.shown for op in own}
+    writes = {one.write.index: one for one in changes(own)}
+    kept = {read.get(w.write.based_on): w.write for w in writes.values() if w.added & of.survivors}
+    for loss in of.losses:
+        lost = writes[loss.write].write
+        if rival := kept.get(read.get(lost.based_on)):
+            yield lost, rival

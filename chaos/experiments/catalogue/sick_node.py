@@ -1,0 +1,111 @@
+"""E46: the links of one node are very slow. A second trial kills that node, for comparison."""
+
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement, joined
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Operation, Trial
+from chaos.checkers.recordings.windows import Window
+from chaos.checkers.support.messages import stated
+from chaos.checkers.support.spans import core
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.measurements.availability import TAIL_S, percent_ok, quantile_ms
+from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.faults.links import Stream, all_links, latency
+from chaos.faults.plans import Disturbed, FaultPlan, Killed, Scheduled
+from chaos.workloads.redis_clients import REDIS, RedisClients
+from chaos.workloads.registers import Registers
+
+LATENCY_MS: Final = 400
+"""The delay on the slow node's links, in each direction. With much more, its handshakes fail, and
+it simply counts as down."""
+
+FAULT_S: Final = 25.0
+NOTICED_S: Final = 5.0
+SICK_ANSWERED_PERCENT_MIN: Final = 99.0
+P99_FACTOR_MAX: Final = 2
+
+HTTP: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+LOAD: Final = (
+    *in_each([HTTP], Registers, 50, keys=60),
+    *in_each([REDIS], RedisClients, 20, name="sessions", keys=20),
+    *in_each([REDIS], RedisClients, 30, name="counters", keys=20),
+)
+
+ANSWERED: Final = "requests are answered beside a sick node"
+LATENCY_RULE: Final = "requests are about as quick as beside a dead node"
+
+
+def no_worse_than_dead(trials: Sequence[Trial]) -> Findings:
+    """Compare the trial with a slow node to the trial with a dead node, for HTTP and for Redis."""
+    if len(trials) < 2:
+        return Findings()
+    return joined([_compared("HTTP", HTTP, *trials), _compared("Redis", REDIS, *trials)])
+
+
+def _compared(protocol: str, mode: ConsistencyMode, sick: Trial, dead: Trial) -> Findings:
+    answered = percent_ok(_requests(sick, mode)) or 0.0
+    sick_ms, dead_ms = (quantile_ms(_requests(one, mode), 0.99) or 0.0 for one in (sick, dead))
+    share = f"{answered:.1f} % of {protocol} requests were answered"
+    speed = f"their p99 was {sick_ms:.0f} ms, and {dead_ms:.0f} ms beside a dead node"
+    is_as_quick = sick_ms <= P99_FACTOR_MAX * dead_ms
+    return Findings(
+        observed=f"{share}; {speed}.",
+        rules=(
+            stated(
+                f"{protocol} {ANSWERED}", sick, share, holds=answered >= SICK_ANSWERED_PERCENT_MIN
+            ),
+            stated(f"{protocol} {LATENCY_RULE}", sick, speed, holds=is_as_quick),
+        ),
+        figures=(
+            Measurement(f"{protocol} requests answered", answered, "%", trial=sick.name),
+            Measurement(f"{protocol} p99", sick_ms, "ms", trial=sick.name),
+            Measurement(f"{protocol} p99", dead_ms, "ms", trial=dead.name),
+        ),
+    )
+
+
+def _requests(trial: Trial, mode: ConsistencyMode) -> list[Operation]:
+    from_s, until_s = core(trial.head.faults[0])
+    window = Window(from_s + NOTICED_S, until_s - TAIL_S)
+    return [op for op in window.of(trial) if op.mode == mode.name]
+
+
+class SickNode(Experiment):
+    """One node crawls, but answers its heartbeats."""
+
+    id = "E46"
+    name = "sick-node"
+    hypothesis = "One sick node is no worse than one dead node, because it stops coordinating."
+    faults = (
+        f"For {FAULT_S:g} s, the links of one node take {LATENCY_MS} ms each way, or it is dead."
+        " HTTP and Redis clients ask the other nodes."
+    )
+    must_hold = (
+        f"From {NOTICED_S:g} s on, {SICK_ANSWERED_PERCENT_MIN:g} % of the requests are answered,"
+        f" and their p99 is at most {P99_FACTOR_MAX} times that beside the dead node."
+    )
+    expect = (no_worse_than_dead,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        node, late = Random(seed).choice(NODES), [latency(way, LATENCY_MS) for way in Stream]
+        faults: dict[str, FaultPlan] = {
+            "sick": Disturbed(
+                kind="latency",
+                toxics={link: late for link in all_links(NODES) if node in link},
+                said=f"the links of {node} take {LATENCY_MS} ms each way",
+            ),
+            "dead": Killed(nodes=(node,)),
+        }
+        return tuple(
+            TrialPlan(
+                name=name,
+                title=f"one {name} node",
+                sides={"others": tuple(other for other in NODES if other != node)},
+                load=LOAD,
+                faults=[Scheduled(fault=fault, lasts_s=FAULT_S)],
+            )
+            for name, fault in faults.items()
+        )

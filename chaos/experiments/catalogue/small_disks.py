@@ -1,0 +1,230 @@
+"""E43: ten times a disk's size is written while a node is down, or a link is cut."""
+
+import asyncio
+from collections.abc import Sequence
+from itertools import count
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement, RuleOutcome
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import StoreKind, Trial
+from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.rules import convergence, fault_effects, health, lost_writes, resurrection
+from chaos.checkers.support.messages import stated
+from chaos.clusters.host.waiting import until
+from chaos.experiments.catalogue.regions import REGION_NODES, SIDES
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.run_plan import traffics_of
+from chaos.faults.links import CutKind, preferred, split
+from chaos.faults.plans import Cut, Killed, Scheduled
+from chaos.workloads.clients.redis import CommandError
+from chaos.workloads.redis_clients import REDIS
+from chaos.workloads.registers import Registers
+
+DISK_BYTES: Final = 8 * 2**20
+LARGE_BYTES: Final = 30_000
+LARGE_KEYS: Final = 10 * DISK_BYTES // LARGE_BYTES
+SMALL_BYTES: Final = 1000
+
+TTL_MS: Final = 500
+LIVE_BYTES_PER_S: Final = DISK_BYTES / 5
+"""Values keep their space for the TTL and a second, so they never need half of the disk."""
+
+WRITERS: Final = 8
+FILLERS: Final = 32
+DATABASE: Final = 9
+RECOVERY_S_MAX: Final = 300.0
+
+REFUSED: Final = "writes refused for space while ten times the disk was written"
+FAILED: Final = "writes that failed for another reason"
+FITTED: Final = "keys written before the first refusal"
+RECOVERED_S: Final = "from the heal until the space was free"
+EVICTED: Final = "keys evicted"
+
+TAKEN: Final = "no write is refused for space"
+RECOVERS: Final = "the space is free again without an operator"
+
+_STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
+
+
+@each_trial
+def space(trial: Trial) -> Findings:
+    """What the writers have counted."""
+    figures = trial.head.figures
+    refused, recovered_s = figures.get(REFUSED), figures.get(RECOVERED_S)
+    said = f"{refused or 0:,.0f} of {LARGE_KEYS:,} large writes were refused for space"
+    unknown = "nothing was written" if refused is None else ""
+    rules = [stated(TAKEN, trial, said, holds=not refused, unknown=unknown)]
+    if FITTED in figures:
+        said += f", and {figures[FITTED]:,.0f} keys fitted"
+        freed = "it was not" if recovered_s is None else f"it was after {recovered_s:.0f} s"
+        rules.append(stated(RECOVERS, trial, freed, holds=recovered_s is not None))
+    units = {FAILED: "", FITTED: "", EVICTED: "", RECOVERED_S: "s"}
+    return Findings(
+        observed=f"When {trial.head.title}, {said}.",
+        rules=tuple(rules),
+        figures=tuple(
+            Measurement(label=name, measured=figures[name], unit=unit)
+            for name, unit in units.items()
+            if name in figures
+        ),
+    )
+
+
+class SmallDisks(Experiment):
+    """Small disks outlast a long outage."""
+
+    id = "E43"
+    name = "small-disks"
+    hypothesis = (
+        "Freeing space needs no space, and can spare a node; with eviction also a region. Only the"
+        " tombstones of expired and evicted keys wait for the end of an outage."
+    )
+    faults = (
+        f"Stores have {DISK_BYTES // 2**20} MiB. While a node is down or a link is cut, ten times"
+        " that is written with a short TTL, and then small keys until a write is refused. A"
+        " shared database evicts. In the last trial the TTL is long, and the database evicts too."
+    )
+    must_hold = (
+        "None of the large writes is refused for space, and other buckets lose nothing. After the"
+        " heal the space is free again, without an operator."
+    )
+    expect = (space,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        down = Killed(nodes=(NODES[2],))
+        cut = Cut(ways=split([*SIDES.values()]), kind=CutKind(preferred(cuts)), said="eu | us")
+        return tuple(
+            TrialPlan(
+                name=name,
+                title=title,
+                store=StoreKind.REGIONS if fault is cut else StoreKind.CLUSTER,
+                nodes=REGION_NODES if fault is cut else NODES[:3],
+                sides=SIDES if fault is cut else {},
+                modes=(_STRICT, REDIS),
+                node={"map_bytes_max": DISK_BYTES, "replica_timeout_s": 2.0},
+                parameters={"claims": "each"},
+                load=in_each([_STRICT], Registers, 10, keys=10),
+                faults=[Scheduled(fault=fault, lasts_s=0)],
+                expected_s=expected_s,
+            )
+            for name, title, fault, expected_s in (
+                ("node", "a node is down", down, 150.0),
+                ("link", "the link is cut", cut, 300.0),
+                ("eviction", "a node is down and the database evicts", down, 40.0),
+            )
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        evicts = stage.plan.name == "eviction"
+        stage.expected_errors.add("no room on the disk")
+        writers = [_Writer(stage, side[:2]) for side in stage.plan.sides.values() or [NODES]]
+        if evicts or stage.plan.sides:
+            await stage.set_database(str(DATABASE), {"eviction": "volatile-ttl"})
+        async with stage.load(*traffics_of(stage.plan)):
+            await stage.last(stage.plan.calm_s, "all is well")
+            async with stage.broken(stage.plan.faults[0].fault):
+                await stage.noticed()
+                stage.say("writing ten times the size of a disk")
+                await asyncio.gather(*(one.write_large(evicts=evicts) for one in writers))
+                stage.figures[REFUSED] = sum(one.refused for one in writers)
+                stage.figures[FAILED] = sum(one.failed - one.refused for one in writers)
+                if evicts:
+                    figures = await stage.lab.observer.figures(stage.serving)
+                    stage.figures[EVICTED] = sum(
+                        of["evicted_keys_total"] for of in figures.values()
+                    )
+                else:
+                    stage.say("writing small keys until one is refused")
+                    await asyncio.gather(*(one.fill() for one in writers))
+                    stage.figures[FITTED] = min(one.stored for one in writers)
+        await (_repair(stage) if evicts else _recover(stage, writers))
+
+    def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
+        """Hints are dropped for space, and reads across regions may be stale."""
+        rules = (
+            fault_effects.probes_passed,
+            fault_effects.check,
+            lost_writes.check,
+            resurrection.check,
+        )
+        return [rule(trial) for rule in (*rules, convergence.check, health.check)]
+
+
+class _Writer:
+    """Writes new keys through some nodes of one cluster. They are too many to be recorded.
+
+    Attributes:
+        stored: the writes that were acknowledged.
+        failed: the others.
+        refused: those of them that were refused for space.
+    """
+
+    def __init__(self, stage: TrialContext, nodes: Sequence[str]) -> None:
+        self.stored = self.failed = self.refused = 0
+        self._nodes = nodes
+        self._redis = next(one.redis for one in stage.clients.values() if nodes[0] in one.nodes)
+        self._numbers = count()
+        self._clock_s = stage.clock_s
+
+    async def write(self, size_bytes: int, ttl_ms: int = TTL_MS) -> bool:
+        """Write the next key. Returns whether that was acknowledged."""
+        number = next(self._numbers)
+        words = ("SET", f"{self._nodes[0]}:{number}", incompressible(size_bytes), "PX", ttl_ms)
+        try:
+            await self._redis.ask(self._nodes[number % len(self._nodes)], DATABASE, *words)
+        except CommandError as error:
+            self.failed += 1
+            self.refused += "no free space" in str(error)
+            return False
+        self.stored += 1
+        return True
+
+    async def write_large(self, *, evicts: bool) -> None:
+        """Write ten times a disk; as fast as possible if the database evicts."""
+        each_s = 0.0 if evicts else WRITERS * LARGE_BYTES / LIVE_BYTES_PER_S
+
+        async def in_turn() -> None:
+            for _ in range(-(-LARGE_KEYS // WRITERS)):
+                until_s = self._clock_s() + each_s
+                await self.write(LARGE_BYTES, 3_600_000 if evicts else TTL_MS)
+                await asyncio.sleep(max(until_s - self._clock_s(), 0))
+
+        await asyncio.gather(*(in_turn() for _ in range(WRITERS)))
+
+    async def fill(self) -> None:
+        """Write small keys until one is refused for space."""
+
+        async def in_turn(refused_max: int) -> None:
+            for _ in range(DISK_BYTES // 100 // FILLERS):  # more keys cannot fit
+                if self.refused > refused_max:
+                    return
+                await self.write(SMALL_BYTES)
+
+        await asyncio.gather(*(in_turn(self.refused) for _ in range(FILLERS)))
+
+
+async def _repair(stage: TrialContext) -> None:
+    """Compare the disks, since a hash tree also has a repair that is about to fail for space."""
+
+    async def is_stored() -> bool:
+        return not await stage.differing()
+
+    stage.say("waiting until every replica has made space for what it lacks")
+    await until(is_stored, within_s=stage.plan.convergence_s_max)
+
+
+async def _recover(stage: TrialContext, writers: Sequence[_Writer]) -> None:
+    async def is_free() -> bool:
+        figures = await stage.lab.observer.figures(stage.members)
+        free = [of["store_free_bytes"] > DISK_BYTES * 3 / 4 for of in figures.values()]
+        if len(free) < len(stage.members) or not all(free):
+            return False
+        return all([await one.write(LARGE_BYTES, 3_600_000) for one in writers])
+
+    stage.say("waiting until the space is free")
+    healed_s = stage.clock_s()
+    if await until(is_free, within_s=RECOVERY_S_MAX):
+        stage.figures[RECOVERED_S] = stage.clock_s() - healed_s

@@ -1,0 +1,111 @@
+"""E45: a token bucket is used through every node, while its coordinator loses a link or dies."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement, RuleOutcome
+from chaos.checkers.recordings.commands import Verb
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.recordings.windows import broken, noticed
+from chaos.checkers.rules import commands
+from chaos.checkers.support.messages import listed, stated
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements.availability import TAIL_S, outage_s, percent_ok
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.plan import AROUND_S, NODES, ClientPlan, TrialPlan, in_each
+from chaos.experiments.trial.run_plan import traffics_of
+from chaos.faults.links import PAST, CutKind, between
+from chaos.faults.plans import Cut, FaultPlan, Killed
+from chaos.workloads.commands import NumberCommands
+from chaos.workloads.redis_clients import REDIS
+
+KILLED: Final = "killed"
+CUT_S: Final = 7.0
+KILLED_S: Final = 2.0
+
+ANSWERED_PERCENT_MIN: Final = 99.0
+OUTAGE_S_MAX: Final = 1.0
+
+ANSWERED: Final = "each node answers 99 % of the calls once the fault is detected"
+SERVED_AGAIN: Final = "the key is served again within a second of the kill"
+
+
+@each_trial
+def service(trial: Trial) -> Findings:
+    """How many calls the nodes that ran have answered, and the longest time without an answer."""
+    whole, known = broken(trial), noticed(trial)
+    if whole is None or known is None:
+        return Findings(observed="", rules=(stated(ANSWERED, trial, "", unknown="no fault"),))
+    nodes = [node for node in trial.head.nodes if node not in trial.head.faults[0].targets]
+    late = list(known._replace(until_s=known.until_s - TAIL_S).of(trial))
+    shares = {node: percent_ok(op for op in late if op.node == node) or 0.0 for node in nodes}
+    said = listed([f"{share:.1f} % through {node}" for node, share in shares.items()])
+    rules = [stated(ANSWERED, trial, said, holds=min(shares.values()) >= ANSWERED_PERCENT_MIN)]
+    calls = [op for op in whole.of(trial) if op.node in nodes]
+    pause_s = outage_s([op for op in calls if op.is_answered], whole)
+    if trial.name == KILLED:
+        paused = f"no call was answered for {pause_s:.2f} s"
+        rules.append(stated(SERVED_AGAIN, trial, paused, holds=pause_s <= OUTAGE_S_MAX))
+    return Findings(
+        observed=f"Once it was known that {trial.head.title}, calls were answered: {said}.",
+        rules=tuple(rules),
+        figures=(
+            Measurement(
+                label="answered since the fault began", measured=percent_ok(calls), unit="%"
+            ),
+            Measurement(label="longest time without an answer", measured=1000 * pause_s, unit="ms"),
+        ),
+    )
+
+
+def counted_once(trial: Trial) -> RuleOutcome:
+    """Check that the script calls are linearizable, as the database promises for its updates."""
+    return commands.check(trial, [REDIS.name])
+
+
+class TokenBucketCalls(Experiment):
+    """One cut link or one dead node does not stop a token bucket."""
+
+    id = "E45"
+    name = "token-bucket"
+    hypothesis = (
+        "One primary coordinates the scripts of a key. A node that cannot reach it sends through"
+        " one that can, and if it dies, the next takes over without an election."
+    )
+    faults = "The link between the key's first two primaries is cut, or the first is killed."
+    must_hold = (
+        "Each node that runs answers 99 % of the calls once the fault is detected. A kill stops"
+        " them for less than a second. No token is handed out twice."
+    )
+    safety = (counted_once,)
+    expect = (service,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        titles = {cut: f"one link is {PAST[CutKind(cut)]}" for cut in cuts}
+        options = {"keys": 1, "database": 0, "verbs": (Verb.TAKE,)}
+        return tuple(
+            TrialPlan(
+                name=name,
+                title=title,
+                nodes=NODES[:3],
+                clients=[ClientPlan(name=f"at-{n}", side="all", nodes=(n,)) for n in NODES[:3]],
+                cut="" if name == KILLED else name,
+                load=in_each([REDIS], NumberCommands, 90, at_random=True, **options),
+                expected_s=CUT_S + AROUND_S,
+            )
+            for name, title in (titles | {KILLED: "the coordinator is killed"}).items()
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        plan = stage.plan
+        async with stage.load(*traffics_of(plan)):
+            await stage.last(plan.calm_s, "all is well")
+            [(first, second, _)] = [one.primaries for one in stage.placements.values()]
+            fault: FaultPlan = Killed(nodes=(first,))
+            if plan.cut:
+                ways, kind = between(first, second), CutKind(plan.cut)
+                fault = Cut(ways=ways, kind=kind, said=f"{first} | {second} only")
+            async with stage.broken(fault) as said:
+                await stage.noticed()
+                await stage.last(CUT_S if plan.cut else KILLED_S, said)
+            await stage.last(plan.after_s, "all is mended")

@@ -1,0 +1,277 @@
+"""E22: bytes arrive in pieces, and connections end in the middle of a message."""
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from random import Random
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement, RuleOutcome, Table
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.windows import Window, broken
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.clusters.host.open_files import open_files
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements.availability import TAIL_S, failures, percent_ok
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
+from chaos.experiments.trial.run_plan import play
+from chaos.faults.links import Link, Stream, Toxic, all_links, limit_data, reset_peer, slicer
+from chaos.faults.plans import Disturbed, Scheduled
+from chaos.workloads.clients.lab_client import NEVER_RETURNED
+from chaos.workloads.deletes import Deletes
+from chaos.workloads.registers import Registers
+from chaos.workloads.set_add import SetAdd
+
+STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
+SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+
+TURNS: Final = 9
+TURN_S: Final = 1.0
+AFTERWARDS_S: Final = 5.0
+_CHANGE_S: Final = 0.3  # for the proxies, between two turns
+
+RECOVERED_S: Final = 3.0
+"""After the last turn nodes dial each other again, once a second at least."""
+
+ANSWERED_MIN: Final = 99.0
+
+FILES_MORE_MAX: Final = 10
+BEFORE: Final = "files open before, "
+AFTERWARDS: Final = "files open after, "
+
+CLASSIFIED: Final = "every request ends with a result or a reason"
+RECOVERS: Final = "connections recover"
+CLOSED: Final = "nodes close torn connections"
+
+_BYTES: Final = (1, 10, 60, 200, 600, 2000, 6000)
+"""What a connection carries before it ends: part of a frame's head, of a handshake, and so on."""
+
+
+@each_trial
+def errors_and_recovery(trial: Trial) -> Findings:
+    """How requests failed while streams were torn, and whether all recovered."""
+    torn, after = [*(broken(trial) or Window(0, 0)).of(trial)], _after(trial)
+    failed = [op for op in torn if op.outcome is not Outcome.OK]
+    unknown = sum(op.outcome is Outcome.INFO for op in failed)
+    return Findings(
+        observed=f"Of {counted(len(torn), 'request')} in {len(trial.head.faults)} turns,"
+        f" {percent_ok(torn) or 0:.0f} % were answered; {len(failed) - unknown} were refused and"
+        f" {unknown} have an unknown outcome. From {RECOVERED_S:g} s after the last turn on,"
+        f" {percent_ok(after) or 0:.1f} % were answered.",
+        rules=(_classified(trial), _recovers(trial), *_closed(trial)),
+        figures=(
+            Measurement("answered while streams were torn", percent_ok(torn), "%"),
+            Measurement("answered afterwards", percent_ok(after), "%"),
+            Measurement("refused", len(failed) - unknown),
+            Measurement("unknown", unknown),
+        ),
+        tables=(_table(failed),),
+    )
+
+
+class TornStreams(Experiment):
+    """Bytes arrive in pieces, and connections end in the middle of a message."""
+
+    id = "E22"
+    name = "torn-streams"
+    hypothesis = (
+        "Wherever a stream is torn, its reader closes that connection and nothing else. No node"
+        " dies, every request gets an outcome, and no acknowledged write is lost."
+    )
+    faults = (
+        f"{TURNS} turns of a second. In each, half of the links of nodes and of clients end after a"
+        " few bytes, carry slices of a few bytes, or are reset. The seed chooses the links and the"
+        " way."
+    )
+    must_hold = (
+        "No node dies or logs a traceback, no request ends in a 500, and nothing is lost."
+        " Afterwards all nodes are connected, answer requests, and have closed the torn"
+        " connections."
+    )
+    predicted = "Errors of many kinds meanwhile, none afterwards."
+    expect = (errors_and_recovery,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        among = all_links(NODES)
+        links = all_links(NODES, [client.name for client in crew({"all": NODES})])
+        plan = TrialPlan(
+            name="torn",
+            title="torn, sliced, reset",
+            load=(
+                *in_each((STRICT, SLOPPY), Registers, 45, keys=50),
+                *in_each((SLOPPY,), SetAdd, 10, keys=5),
+                *in_each((STRICT,), Deletes, 10, keys=10),
+            ),
+            faults=[
+                Scheduled(fault=turn, at_s=number * (TURN_S + _CHANGE_S), lasts_s=TURN_S)
+                for number, turn in enumerate(turns(Random(seed), among, links - among))
+            ],
+            calm_s=3,
+            after_s=AFTERWARDS_S,
+        )
+        return (plan,)
+
+    async def perform(self, stage: TrialContext) -> None:
+        await _count_files(stage, BEFORE)
+        await play(stage)
+        await _count_files(stage, AFTERWARDS)
+
+
+Turn = Disturbed
+
+
+def turns(rng: Random, among: Collection[Link], of_clients: Collection[Link]) -> Iterator[Turn]:
+    """Equally many turns of each kind, in random order; each hits half of both sets of links."""
+    kinds = [kind for _ in range(0, TURNS, len(_KINDS)) for kind in _KINDS][:TURNS]
+    for kind in rng.sample(kinds, len(kinds)):
+        toxics: dict[Link, Sequence[Toxic]] = {}
+        words = []
+        for links, whose in ((among, "nodes'"), (of_clients, "clients'")):
+            streams = rng.choice(((Stream.UPSTREAM,), (Stream.DOWNSTREAM,), tuple(Stream)))
+            drawn, what = _drawn(rng, kind, streams)
+            chosen = rng.sample(sorted(links), len(links) // 2)
+            toxics |= dict.fromkeys(chosen, drawn)
+            which = " and ".join(stream.value for stream in streams)
+            words.append(f"{len(chosen)} of {whose} links {what} {which}")
+        yield Turn(
+            kind="reset" if kind == "reset" else "torn", toxics=toxics, said=", ".join(words)
+        )
+
+
+_KINDS: Final = ("torn", "sliced", "reset")
+
+
+def _drawn(rng: Random, kind: str, streams: Sequence[Stream]) -> tuple[tuple[Toxic, ...], str]:
+    if kind == "torn":
+        most = rng.choice(_BYTES)
+        return tuple(limit_data(stream, most) for stream in streams), f"torn after {most} bytes"
+    if kind == "sliced":
+        each = rng.randint(3, 30)
+        sliced = tuple(slicer(stream, each, each // 2, 300) for stream in streams)
+        return sliced, f"in slices of {each} bytes"
+    after_ms = rng.randint(0, 100)
+    return tuple(reset_peer(s, after_ms) for s in streams), f"reset after {after_ms} ms"
+
+
+def _after(trial: Trial) -> list[Operation]:
+    """The requests that were sent once the nodes had had time to reconnect."""
+    healed_s, quiet_s = trial.head.mark_s("healed"), trial.head.mark_s("quiet")
+    if healed_s is None or quiet_s is None:
+        return []
+    return [*Window(healed_s + RECOVERED_S, quiet_s - TAIL_S).of(trial)]
+
+
+def _classified(trial: Trial) -> RuleOutcome:
+    odd = [
+        Breach(f"{told(op)}: {op.error or 'no reason given'}", (op.index,))
+        for op in trial.operations
+        if op.error == NEVER_RETURNED
+        or op.status == 500
+        or (op.outcome is not Outcome.OK and not op.error)
+    ]
+    failed = [op for op in trial.operations if op.outcome is not Outcome.OK]
+    return ruled(
+        CLASSIFIED,
+        trial,
+        kept=f"{counted(len(trial.operations), 'request')}, {len(failed)} of them without success,"
+        " and each of these says why; none got a 500",
+        breaches=odd,
+        unknown=[] if failed else ["no request failed, so nothing was torn"],
+    )
+
+
+def _recovers(trial: Trial) -> RuleOutcome:
+    asked, peers = _after(trial), len(trial.head.nodes) - 1
+    answered = percent_ok(asked)
+    healed_s = trial.head.mark_s("healed") or 0.0
+    looks = [sample for sample in trial.samples if sample.at_s >= healed_s + RECOVERED_S]
+    lonely = [
+        Breach(f"{node} was connected to {seen['peers_connected']:.0f} of {peers} peers")
+        for sample in looks[-1:]
+        for node, seen in sorted(sample.nodes.items())
+        if seen["peers_connected"] < peers
+    ]
+    failing = []
+    if answered is not None and answered < ANSWERED_MIN:
+        failing.append(Breach(f"only {answered:.1f} % of requests were answered", failures(asked)))
+    return ruled(
+        RECOVERS,
+        trial,
+        kept=f"in the end all nodes were connected to all {peers} others, and of"
+        f" {counted(len(asked), 'request')} from {RECOVERED_S:g} s after the last turn on"
+        f" {answered or 0:.1f} % were answered",
+        breaches=[*lonely, *failing],
+        unknown=[] if asked and looks else ["no request or no sample came afterwards"],
+    )
+
+
+async def _count_files(stage: TrialContext, label: str) -> None:
+    """How many files each node has open, but for its clients' connections, which come and go."""
+    figures = await stage.lab.observer.figures(stage.plan.nodes)
+    for node, seen in figures.items():
+        if (files := open_files(int(seen["os_pid"]))) is not None:
+            stage.figures[label + node] = files - seen["http_connections"]
+
+
+def _closed(trial: Trial) -> Iterator[RuleOutcome]:
+    """Nothing if the system does not tell what a process has open."""
+    found = {
+        node: (int(trial.head.figures[BEFORE + node]), int(trial.head.figures[AFTERWARDS + node]))
+        for node in trial.head.nodes
+        if {BEFORE + node, AFTERWARDS + node} <= trial.head.figures.keys()
+    }
+    if not found:
+        return
+    listed = ", ".join(f"{node} {before} and {after}" for node, (before, after) in found.items())
+    yield ruled(
+        CLOSED,
+        trial,
+        kept=f"files open before and after, clients' connections not counted: {listed}",
+        breaches=[
+            Breach(f"{node} had {before} files open before and {after} after")
+            for node, (before, after) in found.items()
+            if after > before + FILES_MORE_MAX
+        ],
+    )
+
+
+def _table(failed: Sequence[Operation]) -> Table:
+    kinds: dict[tuple[str, int | None], list[Operation]] = {}
+    for operation in failed:
+        kinds.setdefault((kind_of(operation), operation.status), []).append(operation)
+    return Table.of(
+        "Errors by kind",
+        "While streams were torn. A write is refused only if none of it can have reached a replica."
+        " Other failed writes have an unknown outcome, and may appear later.",
+        (
+            {
+                "error": kind,
+                "HTTP status": status or "none",
+                "reads": sum(not op.is_write for op in own),
+                "writes, refused": sum(op.is_write and op.outcome is Outcome.FAIL for op in own),
+                "writes, unknown": sum(op.is_write and op.outcome is Outcome.INFO for op in own),
+            }
+            for (kind, status), own in sorted(kinds.items(), key=lambda item: -len(item[1]))
+        ),
+    )
+
+
+def kind_of(operation: Operation) -> str:
+    """The kind of error: where the answer ended, or the message without names and numbers."""
+    text = operation.error or ""
+    for mark, kind in _KINDS_OF_ERROR.items():
+        if mark in text:
+            return kind
+    text = re.sub(r"\bn\d\b", "a node", text)
+    return re.sub(r"\d+(\.\d+)*", "#", text)
+
+
+_KINDS_OF_ERROR: Final[Mapping[str, str]] = {
+    "Connection reset": "connection reset",
+    "Server disconnected": "connection ended before the answer",
+    "RawResponseMessage": "connection ended within the head of the answer",
+    "payload is not completed": "connection ended within the body of the answer",
+    "no answer from": "no answer in time",
+}
+"""By a part of the HTTP library's error message."""

@@ -1,0 +1,264 @@
+"""E9: the clock of one node is wrong."""
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from chaos.checkers.findings import Findings, Lanes, Measurement, RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
+from chaos.checkers.recordings.windows import Window
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.missed_writes import acknowledged, by_object
+from chaos.checkers.support.spans import core
+from chaos.clusters.host.waiting import until
+from chaos.experiments.catalogue.half_split import HALVES, SIDES, SPLIT
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements.additions import NOTHING_LOST, left, nothing_lost
+from chaos.experiments.measurements.availability import suspicions
+from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.plan import ClientPlan, TrialPlan
+from chaos.faults.links import PAST, CutKind, preferred
+from chaos.report.words import percent
+from chaos.workloads.scripted_set_adds import Turns
+
+WRONG, RIGHT = SIDES["A"]
+SLOW, NEAR, FAR = "slow", "near", "far"
+
+OFF_S: Final = -30.0
+
+SEEN: Final = ConsistencyMode(r=1, w=3, sloppy=False, conflicts=Conflicts.LWW)
+LAST: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
+SIBLINGS: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+
+KEYS: Final = 50
+RATE_HZ: Final = 40.0
+ROUND_S_MAX: Final = 10.0
+GROUPS: Final = 3
+"""The keys take their turns in groups, so that two writes of a key are less than a second apart."""
+
+KEPT: Final = NOTHING_LOST
+ORDERED: Final = "a write replaces what its node has seen, whatever its clock says"
+TRUSTED: Final = "no node is suspected because of a wrong clock"
+
+
+class Later(NamedTuple):
+    """The later of two writes to a key, and whether it `stays` as the final value."""
+
+    write: Operation
+    before: Operation
+    stays: bool
+
+
+@each_trial
+def which_write_stays(trial: Trial) -> Findings:
+    """Whether the later of two writes stayed, by the clock of its node."""
+    [_, cut] = trial.head.faults
+    torn, seen = _later(trial, LAST, core(cut)), _later(trial, SEEN, Window(0, math.inf))
+    groups = {
+        f"connected, through {WRONG} (slow)": (_by(SLOW, seen), 100.0),
+        f"across the split, through {WRONG} (slow)": (_by(SLOW, torn), 0.0),
+        f"across the split, through {RIGHT} (right clock)": (_by(NEAR, torn), 100.0),
+        f"across the split, through {' '.join(SIDES['B'])}": (_by(FAR, torn), 100.0),
+    }
+    counts = {said: (sum(one.stays for one in own), len(own)) for said, (own, _) in groups.items()}
+    stayed = "; ".join(f"{stays} of {keys} {said}" for said, (stays, keys) in counts.items())
+    kept = nothing_lost(trial)
+    return Findings(
+        observed=f"How often the later write stayed, with last write wins: {stayed}. With siblings,"
+        f" {kept.said}.",
+        rules=(kept, _ordered(trial, seen), _trusted(trial, cut)),
+        figures=tuple(
+            Measurement(
+                f"later writes that stay: {said}", percent(*counts[said]), "%", predicted, 0.0
+            )
+            for said, (_, predicted) in groups.items()
+        ),
+        lanes=tuple(_lanes(trial, torn)),
+    )
+
+
+class WrongClock(Experiment):
+    """The clock of one node is half a minute slow.
+
+    The later of two writes is known by the clock of the lab, which all clients share.
+    """
+
+    id = "E9"
+    name = "wrong-clock"
+    hypothesis = (
+        "Only last write wins depends on clocks. A write through a node with a slow clock loses to"
+        " an earlier write that the node has not seen. Siblings lose nothing, and the node is not"
+        " suspected."
+    )
+    faults = (
+        f"{WRONG} restarts with a clock that is {-OFF_S:g} s slow. First all is connected; then n1"
+        " n2 are cut off from n3 n4 n5, and clients on both sides write the same keys in turns."
+    )
+    must_hold = (
+        "Siblings lose no addition. A write through the slow node replaces what that node has seen."
+        " While only the clock is wrong, all nodes see each other as up."
+    )
+    predicted = (
+        "Across the split, no later write through the slow node stays, and all through the others"
+        " do. While connected, all through the slow node stay, because it gives them a later"
+        " timestamp than the value that they replace."
+    )
+    expect = (which_write_stays,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return (
+            TrialPlan(
+                name=preferred(cuts),
+                title=f"{WRONG} is {-OFF_S:g} s slow, links {PAST[CutKind(preferred(cuts))]}",
+                modes=(LAST, SIBLINGS, SEEN),
+                clients=(
+                    ClientPlan(name=SLOW, side="A", nodes=(WRONG,)),
+                    ClientPlan(name=NEAR, side="A", nodes=(RIGHT,)),
+                    ClientPlan(name=FAR, side="B", nodes=SIDES["B"]),
+                ),
+                sides=SIDES,
+                cut=preferred(cuts),
+                expected_s=22,
+            ),
+        )
+
+    async def perform(self, stage: TrialContext) -> None:
+        seen = Turns(SEEN, keys=KEYS)
+        torn = [Turns(LAST, keys=KEYS), Turns(SIBLINGS, keys=KEYS)]
+        await stage.prepare(seen, *torn)
+        shares = {each: _dealt(stage, each) for each in (seen, *torn)}
+        async with stage.clock_off(WRONG, OFF_S):
+            await stage.noticed()
+            all_keys = {each: {FAR: each.keys} for each in (seen, *torn)}
+            await _round(stage, "all is connected", all_keys)
+            own = (*shares[seen].slow_last, *shares[seen].slow_first)
+            await _round(stage, f"{WRONG} replaces what it has seen", {seen: {SLOW: own}})
+            async with stage.cut(HALVES, CutKind(stage.plan.cut), SPLIT):
+                await stage.noticed()
+                for number in range(GROUPS):
+                    group = {each: shares[each].group(number) for each in torn}
+                    first = {each: keys.first for each, keys in group.items()}
+                    await _round(stage, "some keys are written on one side of the split", first)
+                    last = {each: keys.last for each, keys in group.items()}
+                    await _round(stage, "and later on the other", last)
+            await stage.last(1.5, "the split is healed, the clock is still wrong")
+
+
+class _Shares(NamedTuple):
+    """The keys, by the client that writes them last across the split."""
+
+    slow_last: tuple[str, ...]
+    slow_first: tuple[str, ...]
+    near_last: tuple[str, ...]
+
+    def group(self, number: int) -> "_Shares":
+        return _Shares(*(keys[number::GROUPS] for keys in self))
+
+    @property
+    def first(self) -> dict[str, tuple[str, ...]]:
+        return {FAR: (*self.slow_last, *self.near_last), SLOW: self.slow_first}
+
+    @property
+    def last(self) -> dict[str, tuple[str, ...]]:
+        return {SLOW: self.slow_last, NEAR: self.near_last, FAR: self.slow_first}
+
+
+def _dealt(stage: TrialContext, turns: Turns) -> _Shares:
+    """Assign the keys so that the asked node is a primary and sets the timestamp itself."""
+    primaries = {p.key: p.primaries for p in stage.placements.values() if p.bucket == turns.bucket}
+    slow = [key for key in turns.keys if WRONG in primaries[key]]
+    near = [key for key in turns.keys if WRONG not in primaries[key] and RIGHT in primaries[key]]
+    return _Shares(tuple(slow[::2]), tuple(slow[1::2]), tuple(near))
+
+
+async def _round(
+    stage: TrialContext, saying: str, turns: Mapping[Turns, Mapping[str, Sequence[str]]]
+) -> None:
+    """Let clients write their keys, and wait for all answers."""
+
+    async def is_over() -> bool:
+        return all(each.is_over for each in turns)
+
+    for each, keys in turns.items():
+        each.begin(keys)
+    async with stage.load(
+        *(
+            Traffic(workload=each, rate_hz=RATE_HZ, clients=(client,))
+            for each, keys in turns.items()
+            for client in keys
+        )
+    ):
+        stage.say(saying)
+        await until(is_over, within_s=ROUND_S_MAX)
+
+
+def _later(trial: Trial, mode: ConsistencyMode, window: Window) -> tuple[Later, ...]:
+    """For each key, the last two writes in a window, if two clients made them in turn."""
+    own = [op for op in window.of(trial) if op.mode == mode.name]
+    found = []
+    for place, operations in by_object(own).items():
+        acked = [op for op in acknowledged(operations) if op.returned_s <= window.until_s]
+        if len(acked) < 2 or acked[-2].client == acked[-1].client:
+            continue
+        before, last = acked[-2:]
+        if before.returned_s < last.invoked_s:
+            texts = left(trial, place, mode.conflicts)
+            found.append(Later(last, before, texts == {last.written}))
+    return tuple(found)
+
+
+def _by(client: str, later: Sequence[Later]) -> list[Later]:
+    return [one for one in later if one.write.client == client]
+
+
+def _ordered(trial: Trial, seen: Sequence[Later]) -> RuleOutcome:
+    """All primaries had the earlier write, so the node with the slow clock had it as well."""
+    slow = _by(SLOW, seen)
+    return ruled(
+        ORDERED,
+        trial,
+        kept=f"all {counted(len(slow), 'write')} through {WRONG} replaced what {WRONG} had seen,"
+        f" though its clock was {-OFF_S:g} s behind",
+        breaches=[
+            Breach(
+                f"{told(one.write)} lost to the earlier {told(one.before)}",
+                (one.before.index, one.write.index),
+            )
+            for one in slow
+            if not one.stays
+        ],
+        unknown=[] if slow else [f"nobody replaced anything through {WRONG}"],
+    )
+
+
+def _trusted(trial: Trial, cut: RecordedFault) -> RuleOutcome:
+    """From the node's restart until the split, all nodes see each other as up."""
+    settled_s = min((m.at_s for m in trial.head.marks if m.name == "settled"), default=math.inf)
+    samples, breaches = suspicions(trial, Window(settled_s, cut.began.from_s))
+    return ruled(
+        TRUSTED,
+        trial,
+        kept=f"all nodes saw each other as up in {counted(samples, 'sample')} before the split",
+        breaches=breaches,
+        unknown=[] if samples else ["no sample was taken while only the clock was wrong"],
+    )
+
+
+def _lanes(trial: Trial, torn: Sequence[Later]) -> Iterator[Lanes]:
+    lost = next((one for one in _by(SLOW, torn) if not one.stays), None)
+    if lost is None:
+        return
+    write, before = lost.write, lost.before
+    own = [op for op in trial.operations if op.place == write.place]
+    yield Lanes(
+        trial=trial.name,
+        title=f"How the later write of {write.key} lost",
+        said=f"{before.client} wrote #{before.index} on side {before.side} and was told at"
+        f" {before.returned_s:.3f} s that it is stored. {write.client} wrote #{write.index} through"
+        f" {write.node} on side {write.side}, {write.invoked_s - before.returned_s:.1f} s later."
+        f" {write.node} had not seen the other, and its clock was {-OFF_S:g} s behind: when the"
+        f" replicas met, #{before.index} had the later timestamp and stayed.",
+        operations=tuple(op.index for op in own),
+        highlight=(before.index, write.index),
+    )

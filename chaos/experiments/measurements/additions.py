@@ -1,0 +1,65 @@
+"""What became of additions to sets. Pure."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from chaos.checkers.findings import Measurement, RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.objects import Place, by_object, ending
+from chaos.workloads.elements import SetOutcome, held, set_outcome
+
+NOTHING_LOST: Final = "with siblings no acknowledged addition is lost"
+
+_CALLED: Final = {Conflicts.SIBLINGS: "siblings", Conflicts.LWW: "last write wins"}
+
+
+def called(mode: ConsistencyMode) -> str:
+    """A mode's name with its handling of conflicts first: `last write wins, sloppy 2/2`."""
+    quorum = mode.name.removesuffix(f" {mode.conflicts}")
+    return f"{_CALLED[mode.conflicts]}, {quorum}"
+
+
+def left(trial: Trial, place: Place, conflicts: Conflicts) -> frozenset[str]:
+    """The values that readers of a key may be shown in the end."""
+    if conflicts is Conflicts.SIBLINGS:
+        return held(trial.final, *place)
+    states = [state for state in trial.final if (state.bucket, state.key) == place]
+    return frozenset(one.text for one in ending(place, states, None, 0).latest if not one.deleted)
+
+
+def sets_of(trial: Trial, mode: ConsistencyMode) -> list[SetOutcome]:
+    """What became of each set of a mode; all keys of the trial must be sets."""
+    objects = by_object(op for op in trial.operations if op.mode == mode.name)
+    return [set_outcome(own, left(trial, place, mode.conflicts)) for place, own in objects.items()]
+
+
+def nothing_lost(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
+    """Every acknowledged addition to a set with siblings is in the union of its final values."""
+    operations = {op.index: op for op in trial.operations}
+    modes = [mode for mode in trial.head.modes if mode.conflicts is Conflicts.SIBLINGS]
+    found = [one for mode in modes for one in sets_of(trial, mode)]
+    added = sum(len(one.acknowledged) for one in found)
+    return ruled(
+        NOTHING_LOST,
+        trial,
+        is_safety=True,
+        kept=f"all {counted(added, 'acknowledged addition')} are in their sets in the end",
+        broken=f"of {counted(added, 'acknowledged addition')} lost",
+        breaches=[
+            Breach(
+                f"element {loss.element}, added by {told(operations[loss.write])}, is gone",
+                (loss.write,) if loss.missed_by is None else (loss.write, loss.missed_by),
+            )
+            for one in found
+            for loss in one.losses
+        ],
+        unknown=unknown or ([] if added else ["nothing was added to any set"]),
+    )
+
+
+def lost_figure(label: str, mode: ConsistencyMode, lost: float | None) -> Measurement:
+    """A percentage of lost additions, which is predicted to be 0 with siblings."""
+    none = 0.0 if mode.conflicts is Conflicts.SIBLINGS else None
+    return Measurement(label, lost, "%", predicted=none, tolerance=none)

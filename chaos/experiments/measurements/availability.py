@@ -1,0 +1,212 @@
+"""Measurements that several experiments share. Pure."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import pairwise
+from typing import Final
+
+from chaos.checkers.findings import Availability, Findings, RuleOutcome
+from chaos.checkers.predictions.availability import (
+    READ,
+    WRITE,
+    Reaches,
+    asked_in,
+    predicted_percent,
+    reached,
+)
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.windows import Window, noticed, unnoticed
+from chaos.checkers.support.arrivals import OVERFULL
+from chaos.checkers.support.messages import Breach, counted, listed, ruled
+from chaos.report.times import quantile
+from chaos.workloads.workload import PRELOAD
+
+_ALL: Final = 100.0
+_PLACES_TOLD_MAX: Final = 3
+
+TAIL_S: Final = 0.3
+"""The end of a fault is left out: a request that begins there may be answered after it."""
+
+ACTIONS: Final[Mapping[str, Sequence[Action]]] = {
+    READ: (Action.GET,),
+    WRITE: (Action.PUT, Action.DELETE),
+}
+
+
+def percent_ok(operations: Iterable[Operation]) -> float | None:
+    """Percent of requests that were answered; None if there were none."""
+    answered = [operation.is_answered for operation in operations]
+    return 100 * sum(answered) / len(answered) if answered else None
+
+
+def outage_s(answered: Iterable[Operation], window: Window) -> float:
+    """The longest time in which none of these requests returned, from the start of a window."""
+    instants_s = sorted([*window, *(one.returned_s for one in answered)])
+    return max(later - earlier for earlier, later in pairwise(instants_s))
+
+
+def quantile_ms(operations: Iterable[Operation], share: float) -> float | None:
+    """A quantile of the latency of answered requests, in milliseconds."""
+    return quantile([1000 * op.latency_s for op in operations if op.outcome is Outcome.OK], share)
+
+
+def failures(operations: Iterable[Operation]) -> tuple[int, ...]:
+    """Indexes of the requests that did not succeed."""
+    return tuple(op.index for op in operations if op.outcome is not Outcome.OK)
+
+
+def load_end_s(trial: Trial) -> float:
+    """When the clients stopped."""
+    return trial.head.mark_s("quiet") or trial.head.duration_s
+
+
+def suspicions(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
+    """The number of samples in a window, and each case of a node that saw another as down."""
+    members = len(trial.head.nodes)
+    samples = [one for one in trial.samples if window.from_s <= one.at_s <= window.until_s]
+    return len(samples), [
+        Breach(f"{node} saw only {seen['up']:.0f} of {members} nodes as up at {one.at_s:.1f} s")
+        for one in samples
+        for node, seen in sorted(one.nodes.items())
+        if seen.get("up", members) < members
+    ]
+
+
+def all_up_s(trial: Trial, from_s: float) -> float | None:
+    """The first sample after an instant from which all nodes always saw each other as up."""
+    members, since_s = len(trial.head.nodes), None
+    for sample in reversed([one for one in trial.samples if one.at_s >= from_s]):
+        if sum(seen.get("up", 0) >= members for seen in sample.nodes.values()) < members:
+            break
+        since_s = sample.at_s
+    return since_s
+
+
+def as_the_ring_says(trials: Sequence[Trial], *, tail_s: float = TAIL_S) -> Findings:
+    """Compares the requests answered during a fault with what the keys' placement allows."""
+    rows = availability(trials, tail_s=tail_s)
+    return Findings(
+        observed=availability_in_words(rows),
+        rules=tuple(asked_everywhere(trial, rows) for trial in trials if trial.head.faults),
+        availability=rows,
+    )
+
+
+def availability(
+    trials: Iterable[Trial], reaches: Reaches | None = None, *, tail_s: float = TAIL_S
+) -> tuple[Availability, ...]:
+    """The percentage of each side's requests that were answered once a fault was detected.
+
+    Args:
+        trials: each has one fault, or several that begin and end together.
+        reaches: who reached whom; follows from the faults if not given.
+        tail_s: how much before the end of the fault is left out.
+    """
+    return tuple(
+        row
+        for trial in trials
+        for reached_ in (reaches or reached(trial),)
+        for mode in trial.head.modes
+        for side in (*trial.head.sides, "roaming")
+        for action in ACTIONS
+        if (row := _row(trial, mode, side, action, reached_, tail_s))
+    )
+
+
+def _row(
+    trial: Trial, mode: ConsistencyMode, side: str, action: str, reaches: Reaches, tail_s: float
+) -> Availability | None:
+    group = mode.name, side
+
+    def asked(window: Window | None) -> list[Operation]:
+        return [
+            op
+            for op in (window.of(trial) if window else ())
+            if (op.mode, op.side) == group and op.action in ACTIONS[action] and op.error != OVERFULL
+        ]
+
+    known = noticed(trial)
+    counted = asked(known and known._replace(until_s=known.until_s - tail_s))
+    measured = percent_ok(counted)
+    if measured is None:
+        return None
+    return Availability(
+        trial=trial.name,
+        mode=mode.name,
+        side=side,
+        action=action,
+        measured=measured,
+        measured_before=percent_ok(asked(unnoticed(trial))),
+        predicted=predicted_percent(
+            asked_in(counted, action), trial.head.placements, mode, action, reaches
+        ),
+        requests=len(counted),
+    )
+
+
+ASKED: Final = "every mode had requests on every side during the fault"
+
+
+def asked_everywhere(trial: Trial, rows: Iterable[Availability]) -> RuleOutcome:
+    """Checks that each mode and side had requests during the fault, and a prediction for them."""
+    own = {(row.mode, row.side, row.action): row for row in rows if row.trial == trial.name}
+    asked = {
+        (op.mode, op.side, action)
+        for op in trial.operations
+        for action, actions in ACTIONS.items()
+        if op.action in actions and op.side in trial.head.sides and op.note != PRELOAD
+    }
+    unknown = [f"no {a} in mode {m} on side {s}" for m, s, a in sorted(asked - own.keys())]
+    unpredicted = [row for row in own.values() if row.predicted is None]
+    if unpredicted:
+        unknown.append(f"nothing is predicted for {counted(len(unpredicted), 'group')} of requests")
+    return ruled(
+        ASKED,
+        trial,
+        kept=f"each of {counted(len(own), 'group')} (mode, side, read or write) had at least"
+        f" {counted(min((row.requests for row in own.values()), default=0), 'request')}",
+        unknown=unknown or ([] if own else ["no request was sent"]),
+    )
+
+
+def availability_in_words(rows: Sequence[Availability]) -> str:
+    """The modes that were always answered, the worst of the others, and the prediction's error."""
+    if not rows:
+        return "No request was sent while a fault was known."
+    places = dict.fromkeys((row.trial, row.side) for row in rows)
+    if len(places) > _PLACES_TOLD_MAX:
+        said = [_answered(rows, "")]
+    else:
+        said = [
+            _answered(
+                [row for row in rows if (row.trial, row.side) == place], f"On side {place[1]}"
+            )
+            for place in places
+        ]
+    said[0] = f"Once the nodes had detected the fault: {said[0][0].lower()}{said[0][1:]}"
+    apart = [abs(row.measured - row.predicted) for row in rows if row.predicted is not None]
+    if apart:
+        most = max(apart)
+        said.append(
+            "These shares are exactly as predicted."
+            if round(most, 1) == 0
+            else f"The predictions are off by at most {most:.1f} percentage points."
+        )
+    return " ".join(said)
+
+
+def _answered(rows: Sequence[Availability], where: str) -> str:
+    worst = {
+        mode: min((row for row in rows if row.mode == mode), key=lambda row: row.measured)
+        for mode in dict.fromkeys(row.mode for row in rows)
+    }
+    whole = [mode for mode, row in worst.items() if row.measured == _ALL]
+    partly = [
+        f"{row.measured:.0f} % of {row.action}s with {mode}"
+        + ("" if where else f" ({row.trial}, side {row.side})")
+        for mode, row in worst.items()
+        if row.measured < _ALL
+    ]
+    said = [f"all requests were answered with {listed(whole)}"] if whole else []
+    said += [f"the lowest share answered was {listed(partly)}"] if partly else []
+    return f"{where or 'Over all sides'}, {'; '.join(said)}."

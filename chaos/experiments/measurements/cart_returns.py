@@ -1,0 +1,85 @@
+"""Finds the cart from which a removed item came back. Pure.
+
+Concurrent carts are merged by union, so an item removed from one returns if the other has it
+(Dynamo 4.4: "deleted items can resurface"). An item that returns from no such cart is a bug.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from chaos.checkers.recordings.recording import Operation, Outcome
+from chaos.checkers.support.causality import Causality
+from chaos.workloads.elements import changes, elements
+
+
+class Return(NamedTuple):
+    """An item whose removal was acknowledged, and that is there in the end.
+
+    Attributes:
+        removal: the write that removed it. Of several, the first without a keeper, else the last.
+        keeper: a write with the item that was concurrent with the removal, if there is one.
+        joined: the first read that had seen the removal and showed the item again, if any did.
+    """
+
+    item: str
+    removal: Operation
+    keeper: Operation | None
+    joined: Operation | None
+
+
+def returns(
+    operations: Sequence[Operation], values: Collection[str], returned: Iterable[str]
+) -> Iterator[Return]:
+    """How the `returned` items came back into one cart, from its operations and final values."""
+    order = Causality(operations)
+    removals = [(change.write, change.removed) for change in changes(operations)]
+    for item in sorted(returned, key=int):
+        found = [
+            _return(operations, order, values, item, write)
+            for write, removed in removals
+            if item in removed and write.outcome is Outcome.OK
+        ]
+        yield next((one for one in found if one.keeper is None), found[-1])
+
+
+def _return(
+    operations: Iterable[Operation],
+    order: Causality,
+    values: Collection[str],
+    item: str,
+    removal: Operation,
+) -> Return:
+    joined = _joined(operations, order, removal, item)
+    beside = values if joined is None or joined.shown is None else joined.shown
+    keepers = _keepers(order, removal, item)
+    shown = (keeper for keeper in keepers if keeper.written in beside)
+    keeper = next(shown, keepers[0] if keepers else None)
+    return Return(item=item, removal=removal, keeper=keeper, joined=joined)
+
+
+def _keepers(order: Causality, removal: Operation, item: str) -> list[Operation]:
+    """Writes of carts with the item that were concurrent with its removal."""
+    known = order.certain_ancestors(removal.index)
+    return [
+        write
+        for write in order.writes
+        if write.outcome is not Outcome.FAIL
+        and write.written is not None
+        and item in elements((write.written,))
+        and write.index not in known
+        and removal.index not in order.certain_ancestors(write.index)
+    ]
+
+
+def _joined(
+    operations: Iterable[Operation], order: Causality, removal: Operation, item: str
+) -> Operation | None:
+    """The first read that knew of the removal and showed the item again."""
+    for operation in operations:
+        if (
+            operation.shown
+            and removal.index in order.certainly_covered(operation.index)
+            and item in elements(operation.shown)
+        ):
+            return operation
+    return None

@@ -1,0 +1,110 @@
+"""Measurements that experiments with network splits share. Pure."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from chaos.checkers.findings import Findings, Measurement, Table
+from chaos.checkers.predictions.availability import asked_in, predicted_percent, reached
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.recordings.windows import Window, noticed
+from chaos.checkers.rules.staleness import ReadCheck, by_mode, by_mode_and_side, read_checks, within
+from chaos.checkers.support.counters import rise
+from chaos.checkers.support.messages import listed
+from chaos.experiments.measurements.availability import ACTIONS, TAIL_S, percent_ok
+
+OPINIONS: Final = ("opinions_changed_total",)
+
+_LOOKS_MIN: Final = 3
+
+
+def known(trial: Trial) -> Window | None:
+    """While every node had detected the split, without the very end."""
+    window = noticed(trial)
+    return window and window._replace(until_s=window.until_s - TAIL_S)
+
+
+def by_coordinator(trial: Trial, action: str) -> Table:
+    """The percentage of requests that each node answered, beside the prediction."""
+    window, reaches = known(trial), reached(trial)
+    asked = [op for op in (window.of(trial) if window else ()) if op.action in ACTIONS[action]]
+
+    def cell(node: str, mode: ConsistencyMode) -> str:
+        own = [op for op in asked if (op.node, op.mode) == (node, mode.name)]
+        measured, placed = percent_ok(own), trial.head.placements
+        predicted = predicted_percent(asked_in(own, action), placed, mode, action, reaches)
+        return "" if measured is None or predicted is None else f"{measured:.0f} / {predicted:.0f}"
+
+    nodes = trial.head.nodes
+    return Table.of(
+        f"{action.capitalize()}s by the node that was asked ({trial.name})",
+        "Percent answered / percent predicted, once the split was detected. The nodes reach"
+        " different parts of the cluster, so one can answer what another cannot.",
+        (
+            {"asked": node, "reaches": " ".join(o for o in nodes if o == node or reaches(node, o))}
+            | {mode.name: cell(node, mode) for mode in trial.head.modes}
+            for node in nodes
+        ),
+    )
+
+
+def stale_table(trials: Sequence[Trial]) -> Table:
+    """How many percent of the reads on each side were stale once the split was detected."""
+    shares = {
+        (trial.name, *group): f"{one.percent:.1f} % of {one.reads}"
+        for trial in trials
+        for group, one in by_mode_and_side(_seen(trial)).items()
+    }
+    columns = [(trial.name, side) for trial in trials for side in trial.head.sides]
+    modes = dict.fromkeys(mode.name for trial in trials for mode in trial.head.modes)
+    return Table(
+        title="Stale reads during the split, once it was detected",
+        said="The share of the answered reads of each side. A read is stale if it misses a write"
+        " that had been acknowledged on any side.",
+        columns=("mode", *(f"side {side} ({trial})" for trial, side in columns)),
+        rows=tuple(
+            (mode, *(shares.get((trial, mode, side), "no read") for trial, side in columns))
+            for mode in modes
+        ),
+    )
+
+
+def stale_by_side(trials: Sequence[Trial]) -> Findings:
+    """How stale reads were on each side."""
+    stale = by_mode(read for trial in trials for read in _seen(trial))
+    shares = [f"{of.percent:.0f} % with {mode}" for mode, of in stale.items() if of.stale]
+    observed = (
+        f"Stale reads from the detection of the split to its end: {listed(shares) or 'none'}."
+    )
+    return Findings(observed=observed, tables=(stale_table(trials),))
+
+
+def _seen(trial: Trial) -> Sequence[ReadCheck]:
+    window = known(trial)
+    return within(read_checks(trial.operations, trial.head.modes), *window) if window else ()
+
+
+def changes_a_minute(trial: Trial) -> float | None:
+    """How often a node marked another up or down during a steady split, per minute.
+
+    None if there are too few samples. The first is skipped: it may predate the detection.
+    """
+    window = noticed(trial)
+    looks_s = [s.at_s for s in trial.samples if window and window.from_s <= s.at_s < window.until_s]
+    if len(looks_s) < _LOOKS_MIN:
+        return None
+    _, from_s, *_, until_s = looks_s
+    changed = rise(trial, OPINIONS, from_s, until_s)
+    return 60 * changed / (until_s - from_s) / len(trial.head.nodes)
+
+
+def soon_known(trials: Sequence[Trial]) -> Findings:
+    """How long the nodes took to detect the split."""
+    return Findings(figures=tuple(map(until_known, trials)))
+
+
+def until_known(trial: Trial) -> Measurement:
+    """From the cut until every node acted on it."""
+    window, begun_s = noticed(trial), trial.head.faults[0].began.until_s
+    took_s = None if window is None else window.from_s - begun_s
+    return Measurement("until every node had detected the split", took_s, "s", trial=trial.name)

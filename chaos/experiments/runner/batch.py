@@ -1,0 +1,210 @@
+"""Several experiments one after the other, each judged and reported; what the commands do."""
+
+import shlex
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from rich.console import Console
+
+from chaos.checkers.findings import Judgement, Verdict, overall
+from chaos.checkers.recordings.recording import Recording, load, read_run
+from chaos.clusters.host.packages import missing
+from chaos.clusters.proxies.toxiproxy.install import toxiproxy
+from chaos.errors import RecordingError, SettingError
+from chaos.experiments.catalogue.index import SETS, named
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.runner import files, real_run
+from chaos.experiments.runner.judging import judge, notes, spoiled
+from chaos.experiments.runner.progress import Bar
+from chaos.experiments.runner.real_run import RunRequest
+from chaos.experiments.trial.deployments.startup import STORES, Wiring
+from chaos.faults.links import all_links
+from chaos.report import terminal
+from chaos.report.build import build, export
+from dynamo.process.installation import command_for_extra
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Batch:
+    """What a command asks for.
+
+    Attributes:
+        options: the options that repeat it, besides name and seed.
+        directory: of the run; a set has a subdirectory for each experiment.
+    """
+
+    title: str
+    experiments: Sequence[Experiment]
+    seed: int
+    cuts: tuple[str, ...]
+    options: str
+    directory: Path
+    wiring: Wiring
+
+    def orders(self) -> list[RunRequest]:
+        """A run for each experiment."""
+        several = len(self.experiments) > 1
+        return [
+            RunRequest(
+                experiment=experiment,
+                seed=self.seed,
+                cuts=self.cuts,
+                command=f"{experiment.command} --seed {self.seed} {self.options}".strip(),
+                directory=self.directory / experiment.name if several else self.directory,
+                wiring=self.wiring,
+            )
+            for experiment in self.experiments
+        ]
+
+
+async def perform(batch: Batch, console: Console) -> Verdict:
+    """Run, judge and report each experiment.
+
+    Raises:
+        LabError: the lab could not do its work; what was done is kept.
+    """
+    orders = batch.orders()
+    expected_s = sum(plan.expected_s for order in orders for plan in order.plans())
+    for order in orders:
+        _require_possible(order)
+    _make(batch.directory)
+    judgements = []
+    async with AsyncExitStack() as stack:
+        bar = Bar(console, expected_s)
+        await stack.enter_async_context(bar.shown())
+        bar.say("looking for Toxiproxy")
+        api, version = await stack.enter_async_context(toxiproxy(batch.directory, bar.say))
+        for order in orders:
+            bar.of(order.experiment)
+            recording = await real_run.run(
+                order, api, version, bar, spoiled=partial(spoiled, order.experiment)
+            )
+            bar.say("judging, and drawing the report")
+            judgements.append(_report(order.experiment, recording, order.directory, console))
+    return _conclude(batch.title, judgements, batch.directory, console)
+
+
+def simulate(batch: Batch, console: Console) -> Verdict:
+    """Like `perform`, but in the simulation. Must not be called inside an event loop."""
+    from chaos.experiments.runner import simulated_run  # a real run need not import the store
+
+    orders = batch.orders()
+    for order in orders:
+        simulated_run.require_simulable(order)
+    _make(batch.directory)
+    judgements, bar = [], Bar(console, 0.0)
+    with bar.without_estimate():
+        for order in orders:
+            bar.of(order.experiment)
+            recording = simulated_run.run(order, bar)
+            bar.say("judging, and drawing the report")
+            judgements.append(_report(order.experiment, recording, order.directory, console))
+    return _conclude(batch.title, judgements, batch.directory, console)
+
+
+def _conclude(
+    title: str, judgements: Sequence[Judgement], directory: Path, console: Console
+) -> Verdict:
+    if len(judgements) > 1:
+        from chaos.report.overview import build_overview  # needs the optional packages
+
+        terminal.summarise(console, title, judgements, build_overview(title, judgements, directory))
+    return overall(judgement.verdict for judgement in judgements)
+
+
+def _require_possible(order: RunRequest) -> None:
+    """Refuse a store that cannot run, and to leave links out of a mesh that has no such links."""
+    for plan in order.plans():
+        STORES[plan.store].require(order.wiring)
+        unknown = order.wiring.bypassed - all_links(plan.nodes, [one.name for one in plan.clients])
+        if unknown:
+            listed = ", ".join(map(str, sorted(unknown)))
+            raise SettingError(f"no such links in {order.experiment.name}: {listed}")
+
+
+def _make(directory: Path) -> None:
+    """Create the run's directory before anything starts; it must be new."""
+    try:
+        directory.mkdir(parents=True)
+    except OSError as error:
+        raise SettingError(f"nothing can be kept in {directory}: {error.strerror}") from error
+
+
+def _runs_in(directory: Path) -> tuple[str, list[Path]]:
+    """Find the runs for `directory`, the output of an experiment set, a run or a trial.
+
+    Returns the name of the set ("" if it is none), and the directories of the runs.
+    """
+    if (directory / "take.json").exists():
+        return "", [directory.resolve().parent]
+    for name in SETS:
+        runs = [directory / experiment.name for experiment in named(name)]
+        if kept := [run for run in runs if (run / "run.json").exists()]:
+            return name, kept
+    return "", [directory]
+
+
+def arguments_of(directory: Path) -> list[str]:
+    """The arguments of `dynamo chaos` that repeat a run, or a set of experiments.
+
+    Raises:
+        RecordingError: the directory does not record the command.
+    """
+    name, runs = _runs_in(directory)
+    run = read_run(runs[0])
+    command, kept = run.command, files.saved_copy_path(runs[0], run.experiment)
+    try:
+        words = shlex.split(command)
+        typed = words[words.index("chaos") + 1 :]
+        name = str(kept.absolute()) if kept.exists() else name
+        return ["run", name, *typed[typed.index("--seed") :]] if name else typed
+    except ValueError:
+        raise RecordingError(f"{directory} does not say what was run: {command!r}") from None
+
+
+def report(directory: Path, console: Console) -> Verdict:
+    """Check a recorded run, or set of experiments, again, and rewrite its reports.
+
+    Raises:
+        RecordingError: the files are missing or broken, or are not what the experiment records.
+        SettingError: this lab has no such experiment.
+    """
+    name, runs = _runs_in(directory)
+    judgements = [_report_again(run, console) for run in runs]
+    if name and len(runs) < len(named(name)):
+        console.print(f"\n{name} is incomplete: {len(runs)} of {len(named(name))} experiments ran")
+        return overall([Verdict.INVALID, *(judgement.verdict for judgement in judgements)])
+    return _conclude(name, judgements, directory, console)
+
+
+def _report_again(directory: Path, console: Console) -> Judgement:
+    recording = load(directory)
+    kept = files.saved_copy_path(directory, name := recording.run.experiment)
+    [experiment] = [files.read_experiment(kept)] if kept.exists() else named(name)
+    try:
+        return _report(experiment, recording, directory, console)
+    except (AssertionError, LookupError, RuntimeError, StopIteration, ValueError) as error:
+        raise RecordingError(
+            f"{directory} is not what {experiment.name} leaves behind now: {error!r}"
+        ) from error
+
+
+def _report(
+    experiment: Experiment, recording: Recording, directory: Path, console: Console
+) -> Judgement:
+    files.keep(experiment, directory)
+    judgement = judge(experiment, recording)
+    if missing():
+        export(judgement, directory)
+        terminal.show(console, recording, judgement, None)
+        remedy = (
+            f"{command_for_extra('chaos')} && dynamo chaos report {shlex.quote(str(directory))}"
+        )
+        console.print(f"For the pictures: {remedy}", markup=False, highlight=False, soft_wrap=True)
+        return judgement
+    path = build(recording, judgement, directory, notes(recording))
+    terminal.show(console, recording, judgement, path)
+    return judgement

@@ -1,0 +1,64 @@
+"""Checks that this machine can run the lab: packages, ports, Toxiproxy, and each kind of fault."""
+
+import platform
+import tempfile
+from importlib.metadata import version
+from pathlib import Path
+from typing import Final
+
+from chaos.checkers.recordings.recording import Probe
+from chaos.clusters.host.packages import MODULES
+from chaos.clusters.host.ports import free_base_port, free_ports
+from chaos.clusters.proxies.probes import prove
+from chaos.clusters.proxies.toxiproxy.install import Found, Say, find_or_get, serving
+from chaos.clusters.proxies.toxiproxy.server import VERSION
+from chaos.errors import LabError, MeshError, ServerMissing
+from dynamo.version import VERSION as STORE_VERSION
+
+_NODES: Final = 5
+_LINKS: Final = 60
+
+
+async def examine(say: Say) -> tuple[Probe, ...]:
+    """Run all checks. Installs Toxiproxy if it is missing, and reports each step to `say`."""
+    return (*_packages(), _ports(), *await _toxiproxy(say))
+
+
+def _packages() -> tuple[Probe, ...]:
+    versions = {"Python": platform.python_version(), "dynamo": STORE_VERSION}
+    versions |= {package: version(package) for package in MODULES}
+    return tuple(Probe(name=name, passed=True, said=said) for name, said in versions.items())
+
+
+def _ports() -> Probe:
+    try:
+        ports = free_ports(_LINKS)
+        base_port = free_base_port(_NODES)
+    except MeshError as error:
+        return Probe(name="ports", passed=False, said=str(error))
+    said = f"{_LINKS} for links from {ports[0]} on, {_NODES} nodes from {base_port} on"
+    return Probe(name="ports", passed=True, said=said)
+
+
+async def _toxiproxy(say: Say) -> tuple[Probe, ...]:
+    try:
+        found = await find_or_get(say)
+    except ServerMissing as error:
+        return (Probe(name="Toxiproxy", passed=False, said=str(error)),)
+    try:
+        return await _tried(found)
+    except LabError as error:
+        said = f"{found.where}, {found.how}: {error}"
+        return (Probe(name="Toxiproxy", passed=False, said=said),)
+
+
+async def _tried(found: Found) -> tuple[Probe, ...]:
+    with tempfile.TemporaryDirectory() as directory:
+        async with serving(found, Path(directory)) as (api, its_version):
+            return (_server(found, its_version), *await prove(api))
+
+
+def _server(found: Found, its_version: str) -> Probe:
+    known = "" if its_version == VERSION else f" (the lab was measured with {VERSION})"
+    said = f"{its_version}{known}: {found.where}, {found.how}"
+    return Probe(name="Toxiproxy", passed=True, said=said)

@@ -1,0 +1,49 @@
+"""Reads users' experiment files, and keeps a copy of each beside its run."""
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+
+from chaos.errors import SettingError
+from chaos.experiments.catalogue.index import named
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.file_format import checked
+from chaos.experiments.from_file import FromFile, experiment_of
+from chaos.report.build import write
+from dynamo.errors import ConfigError
+from dynamo.settings import read_toml
+
+
+def read_experiment(path: Path) -> FromFile:
+    """Load an experiment file. Raises `SettingError`, which says where in the file a mistake is."""
+    try:
+        text, tables = read_toml(path)
+        file = checked(tables)
+    except ConfigError as error:
+        raise SettingError(str(error)) from error
+    except SettingError as error:
+        raise SettingError(f"{path}: {error}") from error
+    name = re.sub(r"[^\w-]+", "-", path.stem)[:60]
+    is_plain = path.is_absolute() or (path.suffix and not str(path).startswith("-"))
+    return experiment_of(file, name=name, path=str(path) if is_plain else f"./{path}", text=text)
+
+
+def is_path(name: str) -> bool:
+    """Whether an argument is a file path. No built-in experiment has a dot or slash in its name."""
+    return "." in name or "/" in name
+
+
+def resolve_experiments(name: str) -> Sequence[Experiment]:
+    """The experiments that a name or a path stands for."""
+    return [read_experiment(Path(name))] if is_path(name) else named(name)
+
+
+def saved_copy_path(directory: Path, name: str) -> Path:
+    """The path at which a run's directory keeps its copy of the experiment file."""
+    return directory / f"{name}.toml"
+
+
+def keep(experiment: Experiment, directory: Path) -> None:
+    """Save a user's experiment file with its run, so `report` and `replay` need no original."""
+    if isinstance(experiment, FromFile):
+        write(saved_copy_path(directory, experiment.name), experiment.text.encode())

@@ -1,0 +1,328 @@
+"""Runs an experiment: each trial with a cluster of its own, from the wiring to the recording."""
+
+import asyncio
+import platform
+import shutil
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from importlib import metadata
+from itertools import islice
+from pathlib import Path
+from random import Random
+from typing import Final, Protocol, TypeVar, cast
+
+from msgspec.structs import replace
+
+from chaos.checkers.recordings.recording import (
+    Probe,
+    Recording,
+    Run,
+    StoreKind,
+    Trial,
+    TrialHead,
+    save_run,
+    save_trial,
+)
+from chaos.clusters.host.waiting import until
+from chaos.clusters.proxies.probes import prove
+from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.real import logs
+from chaos.errors import ClusterError, LabError, NodeLost
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.trial import self_checks
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.deployments import startup as lab
+from chaos.experiments.trial.plan import TrialPlan
+from chaos.experiments.trial.sampling import Sampler
+from chaos.workloads.clients.lab_client import History, LabClient
+from dynamo.core.ids import NodeId
+from dynamo.local.cluster_directory import remove_secrets
+from dynamo.version import VERSION
+
+REQUEST_S: Final = 1.0
+"""How long a client waits for an answer."""
+
+_LAST_LOOK_S_MAX: Final = 15.0
+_PROBLEMS_MAX: Final = 20
+
+_T = TypeVar("_T")
+
+Opened = tuple[lab.Lab, tuple[Probe, ...]]
+"""A running store, and the results of the probes that check that fault injection works."""
+
+StoreOpener = Callable[[TrialPlan, Path, Callable[[], float]], AbstractAsyncContextManager[Opened]]
+"""Starts the store for a trial plan, given a directory for its files and the trial's clock."""
+
+
+class Progress(Protocol):
+    """Takes progress messages."""
+
+    def begin(self, plan: TrialPlan) -> None:
+        """A trial begins."""
+
+    def say(self, text: str) -> None:
+        """What is going on now."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunRequest:
+    """A run to perform.
+
+    Attributes:
+        seed: of all that the lab draws. Timing is not drawn, so runs with one seed differ a little.
+        cuts: the allowed ways to cut links.
+        command: what repeats the run.
+        directory: for the recording; empty or missing.
+        wiring: what the run changes about its clusters.
+    """
+
+    experiment: Experiment
+    seed: int
+    cuts: tuple[str, ...]
+    command: str
+    directory: Path
+    wiring: lab.Wiring
+
+    def plans(self) -> tuple[TrialPlan, ...]:
+        return self.experiment.trials(self.cuts, self.seed)
+
+
+async def run(
+    order: RunRequest,
+    api: Api,
+    version: str,
+    progress: Progress,
+    *,
+    spoiled: Callable[[Trial], str],
+) -> Recording:
+    """Perform all trials of an experiment and save the recording.
+
+    `api` and `version` are Toxiproxy's. A trial for which `spoiled` gives a reason is run again,
+    once.
+
+    Raises:
+        LabError: the lab could not do its work; finished trials are kept.
+    """
+    head, trials = begin_run(order, {"toxiproxy-server": version}), []
+    opener = partial(_opened, api, order.wiring)
+    for plan in order.plans():
+        progress.begin(plan)
+        trial = await perform_trial(order, plan, opener, progress)
+        if reason := spoiled(trial):
+            progress.say(f"once more: {reason}")
+            shutil.rmtree(order.directory / plan.name)
+            trial = await perform_trial(order, plan, opener, progress)
+            trial = replace(trial, head=replace(trial.head, repeated=reason))
+        save_trial(order.directory, trial)
+        trials.append(trial)
+    return Recording(run=head, trials=tuple(trials))
+
+
+def begin_run(order: RunRequest, versions: Mapping[str, str], *, simulated: bool = False) -> Run:
+    """Save the run's metadata before any trial, so that an interrupted run can be identified."""
+    head = Run(
+        experiment=order.experiment.name,
+        seed=order.seed,
+        command=order.command,
+        started_at=time.strftime("%Y-%m-%dT%H:%M:%S%z"),
+        versions={**_versions(), **versions},
+        trials=tuple(plan.name for plan in order.plans()),
+        simulated=simulated,
+    )
+    save_run(order.directory, head)
+    return head
+
+
+@asynccontextmanager
+async def _opened(
+    api: Api, wiring: lab.Wiring, plan: TrialPlan, directory: Path, clock_s: Callable[[], float]
+) -> AsyncIterator[Opened]:
+    async with (
+        _beside(prove(api)) as probing,
+        lab.opened(plan, directory, api=api, clock_s=clock_s, wiring=wiring) as store,
+    ):
+        yield store, await probing
+
+
+async def perform_trial(
+    order: RunRequest, plan: TrialPlan, opener: StoreOpener, progress: Progress
+) -> Trial:
+    """Perform one trial on the store that `opener` starts, and return what was recorded."""
+    loop = asyncio.get_running_loop()
+    started_s = loop.time()
+
+    def clock_s() -> float:
+        return loop.time() - started_s
+
+    directory = order.directory / plan.name / "nodes"
+    directory.parent.mkdir(parents=True, exist_ok=True)
+    progress.say("starting the nodes")
+    async with AsyncExitStack() as stack:
+        opened, probes = await stack.enter_async_context(opener(plan, directory, clock_s))
+        progress.say("cutting all links, to see that nothing leaks")
+        heartbeat_s = float(cast("float", {**lab.NODE, **plan.node}["heartbeat_interval_s"]))
+        if opened.nodes and not plan.direct:
+            probes = (*probes, await self_checks.leak_test(opened, heartbeat_s))
+        history = History(clock_s)
+        scheme = "https" if order.wiring.secure else "http"
+        clients = {
+            one.name: await stack.enter_async_context(
+                LabClient(
+                    one.name,
+                    one.side,
+                    {node: opened.mesh.url(one.name, NodeId(node), scheme) for node in one.nodes},
+                    history,
+                    timeout_s=REQUEST_S,
+                    login=opened.login,
+                    redis=opened.redis_servers(one),
+                )
+            )
+            for one in plan.clients
+        }
+        sampler = Sampler(opened, clock_s)
+        stage = TrialContext(
+            plan,
+            opened,
+            sampler=sampler,
+            history=history,
+            clients=clients,
+            rng=Random(f"{order.seed} {plan.name}"),
+            clock_s=clock_s,
+            say=progress.say,
+        )
+        async with sampler.running():
+            cut_short = await _performed(order.experiment, stage, probes)
+            died = await _died(stage)
+            if stage.serving == stage.members:
+                await stage.converge()
+            else:
+                stage.mark("quiet")
+        await _last_look(sampler, stage.serving)
+        progress.say("reading what every replica holds")
+        final = await stage.dump()
+        progress.say("reading every key")
+        last_reads = await stage.last_reads(REQUEST_S)
+    return Trial(
+        head=TrialHead(
+            name=plan.name,
+            title=plan.title,
+            duration_s=clock_s(),
+            nodes=plan.nodes,
+            modes=plan.modes,
+            store=plan.store,
+            cut=plan.cut,
+            sides=plan.sides,
+            marks=tuple(stage.marks),
+            faults=tuple(stage.faults),
+            placements=tuple(stage.placements.values()),
+            probes=probes,
+            converged_after_s=stage.converged_after_s(),
+            convergence_s_max=plan.convergence_s_max,
+            cut_short=cut_short,
+            problems=(*died, *_problems(directory, stage.expected_errors)),
+            hints=sampler.hints(),
+            settings=_settings(plan),
+            figures=stage.figures,
+        ),
+        operations=history.operations(),
+        samples=tuple(sampler.samples),
+        final=final,
+        last_reads=last_reads,
+        lists=tuple(history.lists),
+        copies=tuple(stage.copies),
+    )
+
+
+def _settings(plan: TrialPlan) -> dict[str, object]:
+    """The nodes' settings, without the bucket types."""
+    usual = {} if plan.store is StoreKind.REDIS else {**lab.CLUSTER, **lab.NODE}
+    told = {**usual, **plan.cluster, **plan.node, **plan.own}
+    return {name: value for name, value in told.items() if name != "bucket_types"}
+
+
+@asynccontextmanager
+async def _beside(work: Coroutine[None, None, _T]) -> AsyncIterator[asyncio.Task[_T]]:
+    """Run a task during the block, and cancel it at the end."""
+    task = asyncio.create_task(work)
+    try:
+        yield task
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+        if not task.cancelled():
+            task.exception()  # marks it as retrieved: the block awaited it, or failed earlier
+
+
+async def _performed(experiment: Experiment, stage: TrialContext, probes: Sequence[Probe]) -> str:
+    """Perform a trial, and return why it was cut short; "" if it was not.
+
+    A dead node is the store's failure, and a failed probe is the lab's; both are recorded.
+
+    Raises:
+        LabError: the trial failed for another reason.
+    """
+    nodes = stage.lab.nodes
+    try:
+        await experiment.perform(stage)
+    except LabError as error:
+        is_lost = any(node.state in ("died", "starting") for node in nodes.values())
+        if not (is_lost or isinstance(error, NodeLost)) and all(probe.passed for probe in probes):
+            raise
+        stage.say(f"cut short: {error}")
+        return str(error)
+    for name in stage.members:
+        if nodes[name].state not in ("serving", "died"):
+            raise ClusterError(
+                f"{name} is {nodes[name].state} at the end, though nobody left it so"
+            )
+    return ""
+
+
+async def _died(stage: TrialContext) -> list[str]:
+    """The nodes that exited by themselves. They are restarted, so that their data can be read."""
+    died = [logs.exit_of(node) for node in stage.lab.processes.values() if node.state == "died"]
+    if died:
+        stage.say("; ".join(died))
+        with suppress(ClusterError):  # then what they hold is not known, and that is said
+            await stage.revive()
+    return died
+
+
+async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:
+    """Take the final sample, which must include every serving node: it has the sums of hints.
+
+    Raises:
+        ClusterError: a node does not answer.
+    """
+
+    async def shows_all() -> bool:
+        await sampler.look()
+        return sampler.samples[-1].nodes.keys() >= set(serving)
+
+    if not await until(shows_all, within_s=_LAST_LOOK_S_MAX):
+        raise ClusterError(f"after {_LAST_LOOK_S_MAX:g} s a node does not tell its figures")
+
+
+def _problems(nodes: Path, expected: Collection[str] = ()) -> list[str]:
+    """The unexpected errors in the nodes' logs. Also removes the nodes' data and secrets."""
+    found: list[str] = []
+    remove_secrets(nodes)
+    for node in sorted({log.parent for log in nodes.rglob("log")}):
+        for log in sorted(node.glob("log*")):
+            few = islice(logs.error_lines(log, expected), _PROBLEMS_MAX - len(found))
+            found += [f"{node.name}: {line}" for line in few]
+        shutil.rmtree(node / "data", ignore_errors=True)
+    return found
+
+
+def _versions() -> dict[str, str]:
+    libraries = ("aiohttp", "lmdb", "toxiproxy-python")
+    found = {name: metadata.version(name) for name in libraries}
+    return (
+        {"dynamo": VERSION}
+        | found
+        | {"python": platform.python_version(), "system": platform.platform()}
+    )

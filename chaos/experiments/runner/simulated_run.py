@@ -1,0 +1,61 @@
+"""Runs an experiment in the simulation, on virtual time. The seed determines the result."""
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Recording, save_trial
+from chaos.clusters.host.packages import has_redis
+from chaos.errors import SettingError
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.runner.real_run import Opened, Progress, RunRequest, begin_run, perform_trial
+from chaos.experiments.trial.deployments import simulated
+from chaos.experiments.trial.deployments.deployment import Wiring
+from chaos.experiments.trial.plan import TrialPlan
+from chaos.simulation.loop import simulate
+from dynamo.process.installation import command_for_extra
+
+
+def require_simulable(order: RunRequest) -> None:
+    """Raise `SettingError` if the run needs something that the simulation does not have."""
+    if order.wiring != Wiring():
+        raise SettingError(
+            "--secure, --node-command and --bypass need real nodes; leave them out, or --simulated"
+        )
+    modes = (mode for plan in order.plans() for mode in plan.modes)
+    if not has_redis() and any(mode.conflicts is Conflicts.REDIS for mode in modes):
+        raise SettingError(f"Redis clients need redis-py: {command_for_extra('chaos')}")
+    has_script = type(order.experiment).perform is not Experiment.perform
+    lacking = (
+        "real nodes for its script" if has_script and not order.experiment.is_simulable else ""
+    )
+    if lacking := next(filter(None, [lacking, *map(simulated.lacking, order.plans())]), ""):
+        raise SettingError(
+            f"{order.experiment.name} cannot be simulated, because it needs {lacking};"
+            " run it without --simulated"
+        )
+
+
+def run(order: RunRequest, progress: Progress) -> Recording:
+    """Perform all trials of an experiment and save the recording.
+
+    Raises:
+        LabError: the lab could not do its work; finished trials are kept.
+    """
+    head, trials = begin_run(order, {}, simulated=True), []
+    for plan in order.plans():
+        progress.begin(plan)
+        perform = partial(perform_trial, order, plan, partial(_opened, order.seed), progress)
+        trials.append(simulate(lambda _: perform()))  # noqa: B023 - it is called at once
+        save_trial(order.directory, trials[-1])
+    return Recording(run=head, trials=tuple(trials))
+
+
+@asynccontextmanager
+async def _opened(
+    seed: int, plan: TrialPlan, directory: Path, clock_s: Callable[[], float]
+) -> AsyncIterator[Opened]:
+    async with simulated.opened(plan, directory, seed=seed, clock_s=clock_s) as store:
+        yield store, ()

@@ -1,0 +1,284 @@
+"""The interface of an experiment's script: load, faults, waits and progress messages.
+
+    async with stage.load(*traffics):
+        await stage.last(3, "all is well")
+        async with stage.cut(split(sides), CutKind.DROP):
+            await stage.noticed()
+            await stage.last(8, "the two halves do not hear each other")
+        await stage.last(3, "healed")
+
+What can be broken, and how, is in `breaking.py`.
+"""
+
+import asyncio
+import dataclasses
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from random import Random
+from typing import Final
+
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import (
+    LATE,
+    Copies,
+    Operation,
+    Placement,
+    ReplicaState,
+    StoreKind,
+)
+from chaos.clusters.host.waiting import until
+from chaos.clusters.observer import ObjectKey
+from chaos.errors import ClusterError
+from chaos.experiments.trial.deployments.startup import Lab
+from chaos.experiments.trial.load import Load, Stream
+from chaos.experiments.trial.nemesis import Nemesis
+from chaos.experiments.trial.plan import TrialPlan
+from chaos.experiments.trial.sampling import WATCHED_KEYS_FRUGAL, WATCHED_MAX, Sampler
+from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.workload import Workload
+from dynamo.client.buckets import BucketClient
+from dynamo.client.client import Client
+from dynamo.errors import DynamoError
+
+NOTICED_S_MAX: Final = 15.0
+"""The longest wait for all nodes to notice a fault. Two seconds is usual."""
+
+_ACT_S: Final = 0.5
+"""Time from noticing a fault until all requests are routed around it."""
+
+Say = Callable[[str], None]
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Traffic:
+    """A workload, with its request rate and the clients that run it.
+
+    Attributes:
+        rate_hz: workload steps started per second, by all its clients together.
+        clients: the clients' names; by default all clients of the trial.
+        at_random: steps start as a Poisson process, instead of evenly spaced.
+        seed: traffic with the same seed makes the same random choices; see `Flow`.
+    """
+
+    workload: Workload
+    rate_hz: float
+    clients: tuple[str, ...] = ()
+    at_random: bool = False
+    seed: str = ""
+
+
+class TrialContext(Nemesis):
+    """One trial while it runs.
+
+    Attributes:
+        plan: what it is made of.
+        clients: by name.
+        rng: of this trial, from the run's seed.
+        placements: where objects belong.
+        copies: what `count_copies` found.
+    """
+
+    def __init__(
+        self,
+        plan: TrialPlan,
+        lab: Lab,
+        *,
+        sampler: Sampler,
+        history: History,
+        clients: Mapping[str, LabClient],
+        rng: Random,
+        clock_s: Callable[[], float],
+        say: Say,
+    ) -> None:
+        super().__init__(lab, tuple(lab.nodes), sampler, clock_s, history)
+        self.plan = plan
+        self.clients = clients
+        self.rng = rng
+        self.placements: dict[ObjectKey, Placement] = {}
+        self.copies: list[Copies] = []
+        self._modes: dict[ObjectKey, ConsistencyMode] = {}
+        self.say = say
+
+    async def last(self, seconds: float, saying: str) -> None:
+        """Show a progress message, and wait."""
+        self.say(saying)
+        await asyncio.sleep(seconds)
+
+    # ---- load
+
+    async def prepare(self, *workloads: Workload) -> None:
+        """Let workloads write their initial data, and look up the primaries of their objects."""
+        self.say("preparing")
+        for workload in workloads:
+            if properties := workload.mode.database_properties:
+                await self.set_database(workload.bucket, properties)
+            await workload.prepare(self.clients)
+        modes = {place: each.mode for each in workloads for place in each.objects()}
+        await self._locate(list(modes))
+        self._modes |= modes
+        known = list(self.placements)
+        watched = WATCHED_KEYS_FRUGAL if self.plan.frugal else WATCHED_MAX
+        self._watch(self.rng.sample(known, min(watched, len(known))))
+
+    async def set_database(self, database: str, properties: Mapping[str, str | int]) -> None:
+        """Give a Redis database these properties, and wait until every member knows them.
+
+        Raises:
+            ClusterError: they are refused, or do not arrive.
+        """
+
+        async def are_known(bucket: BucketClient) -> bool:
+            return (await bucket.properties()).items() >= properties.items()
+
+        # Each region has properties of its own.
+        clusters = self.plan.sides.values() if self.plan.store is StoreKind.REGIONS else ()
+        setters = {nodes[0] for nodes in clusters or [self.plan.nodes]}
+        for node in self.plan.nodes[: len(self.plan.nodes) - self.plan.newcomers]:
+            try:
+                async with Client([self.lab.nodes[node].url], **self.lab.login) as client:
+                    bucket = client.bucket(database, bucket_type=Conflicts.REDIS.value)
+                    if node in setters:
+                        await bucket.set_properties(dict(properties))
+                    if not await until(partial(are_known, bucket), within_s=NOTICED_S_MAX):
+                        raise ClusterError(f"{node} lacks the properties of database {database}")
+            except DynamoError as error:
+                raise ClusterError(f"database {database} refuses {properties}: {error}") from error
+
+    async def moved(self) -> None:
+        """After a change of the members: wait until nothing moves, and locate all objects anew."""
+        self.say("waiting until no partition moves")
+        if await self.lab.settles(self.plan.convergence_s_max):
+            self.mark("moved")
+            for node in self.plan.change.leave if self.plan.change else ():
+                self.members = tuple(member for member in self.members if member != node)
+                self._sampler.has_left(node)
+        await self._locate(list(self.placements))
+        self._watch(self._sampler.watched)
+
+    def _watch(self, places: Iterable[ObjectKey]) -> None:
+        self._sampler.watched = {place: self.placements[place].primaries for place in places}
+
+    async def _locate(self, places: Sequence[ObjectKey]) -> None:
+        placements = await self.lab.observer.locate(places, *self.serving)
+        self.placements.update(zip(places, placements, strict=True))
+
+    @asynccontextmanager
+    async def load(self, *traffics: Traffic) -> AsyncIterator[Load]:
+        """Run a load during the block. New workloads are prepared first."""
+        unknown = [t.workload for t in traffics if not self.placements.keys() >= _places(t)]
+        if unknown:
+            await self.prepare(*unknown)
+        streams = [
+            Stream(
+                workload=traffic.workload,
+                client=self.clients[name],
+                rate_hz=traffic.rate_hz / len(names),
+                sequential=traffic.workload.is_sequential,
+                at_random=traffic.at_random,
+                seed=traffic.seed and f"{traffic.seed} {name}",
+            )
+            for traffic in traffics
+            if (names := traffic.clients or tuple(self.clients))
+            for name in names
+        ]
+        self.mark("warm")
+        load = Load(streams, self.history, self.rng, is_paused=lambda: self.pauses > 0)
+        try:
+            async with load.running():
+                yield load
+        finally:  # a trial that is cut short must still show whether the machine was too busy
+            self.count("arrivals", load.sent)
+            self.count("arrivals never sent", load.never_sent)
+            self.count("arrivals whose turn never came", load.overdue)
+            self.figures[LATE] = max(self.figures.get(LATE, 0.0), load.late_s_max)
+
+    async def differing(self) -> int:
+        """How many objects differ between their primaries.
+
+        Raises:
+            ClusterError: a node does not say what it holds.
+        """
+        digests: dict[tuple[str, str], set[str | None]] = {}
+        for state in await self.dump():
+            if state.primary:
+                digests.setdefault((state.bucket, state.key), set()).add(state.digest)
+        return sum(len(found) > 1 for found in digests.values())
+
+    async def count_copies(self, mode: ConsistencyMode, bucket: str, key: str) -> None:
+        """Record which nodes have an object now.
+
+        Those without it are asked twice: a hint or a copy may have moved between two answers.
+        """
+        from_s, observer, place = self.clock_s(), self.lab.observer, (mode.bucket_type, bucket, key)
+        found = await observer.holders(place, self.serving)
+        lacking = [node for node, has in found.items() if not any(has)]
+        if len(found) - len(lacking) < mode.n:
+            found = {node: has for node, has in found.items() if any(has)}
+            found |= await observer.holders(place, lacking)
+        copies = Copies(
+            bucket=bucket,
+            key=key,
+            from_s=from_s,
+            until_s=self.clock_s(),
+            holders=tuple(node for node, (has_copy, _) in found.items() if has_copy),
+            hinted=tuple(node for node, (_, has_hint) in found.items() if has_hint),
+            silent=tuple(node for node in self.members if node not in found),
+        )
+        self.copies.append(copies)
+
+    async def dump(self) -> tuple[ReplicaState, ...]:
+        """What every node that serves holds of every object now."""
+        primaries = {place: where.primaries for place, where in self.placements.items()}
+        return await self.lab.observer.dump(self.serving, list(primaries), primaries)
+
+    async def last_reads(self, timeout_s: float) -> tuple[Operation, ...]:
+        """Every object as every node that serves shows it now."""
+        return await self.lab.read_all(self._modes, self.serving, History(self.clock_s), timeout_s)
+
+    def converged_after_s(self) -> float | None:
+        """Seconds from the end of the load and of all faults until the replicas were equal."""
+        at_s = {mark.name: mark.at_s for mark in self.marks}
+        if "converged" not in at_s:
+            return None
+        return at_s["converged"] - max(at_s["quiet"], at_s.get("healed", 0.0))
+
+    # ---- waits
+
+    async def noticed(self) -> None:
+        """Wait until every node knows whom it reaches and whom not, and acts on it.
+
+        Raises:
+            ClusterError: they do not find out.
+        """
+        self.say("waiting until the nodes notice")
+        if not await until(self._all_know, within_s=NOTICED_S_MAX):
+            raise ClusterError(f"after {NOTICED_S_MAX:g} s the nodes do not know whom they reach")
+        await asyncio.sleep(_ACT_S)
+        self.mark("settled")
+
+    async def _all_know(self) -> bool:
+        apart = self._log.apart
+        for node in self.serving:
+            reached = {other for other in self.members if (node, other) not in apart}
+            try:
+                if await self.lab.observer.up(node) != reached:
+                    return False
+            except DynamoError:
+                return False
+        return True
+
+    async def converge(self) -> None:
+        """Wait, without load, until all replicas are equal and no hint or orphan is left."""
+        self.mark("quiet")
+        self.say("waiting until all replicas are equal")
+
+        async def equal() -> bool:
+            return await self.lab.has_converged(self.members)
+
+        if await until(equal, within_s=self.plan.convergence_s_max):
+            self.mark("converged")
+
+
+def _places(traffic: Traffic) -> set[ObjectKey]:
+    return set(traffic.workload.objects())

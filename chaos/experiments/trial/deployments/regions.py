@@ -1,0 +1,104 @@
+"""Clusters of this store that are linked as regions, and share all that the load uses.
+
+A region's card names the proxies that lead to it, so the link can be cut like any other.
+"""
+
+from collections.abc import Sequence
+from contextlib import AsyncExitStack, suppress
+from itertools import permutations
+from pathlib import Path
+from typing import Final
+
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import region_of
+from chaos.clusters.host.ports import free_ports
+from chaos.clusters.host.waiting import until
+from chaos.clusters.proxies.mesh import Route
+from chaos.errors import ClusterError, SettingError
+from chaos.experiments.trial.deployments.deployment import Wiring
+from chaos.experiments.trial.deployments.dynamo_nodes import Cluster
+from chaos.experiments.trial.plan import TrialPlan
+from chaos.faults.links import Link, Stream, all_links, disturb_each, latency
+from dynamo.errors import DynamoError
+from dynamo.local.regions import admin_of
+
+DELAY_MS: Final = 40
+"""Each way between regions, also for a client that turns to another region."""
+
+_SHARED_S_MAX: Final = 30.0
+_WAIT_S: Final = 10.0
+"""Each wait needs a comparison of its own, which takes a second or more."""
+
+
+class Regions(Cluster):
+    """Two regions. A client is in the region of the first node that it asks.
+
+    The plan's parameter `claims` says which region decides those of Redis clients.
+    """
+
+    def __init__(self, plan: TrialPlan, directory: Path, wiring: Wiring) -> None:
+        super().__init__(plan, directory, wiring)
+        self._link_ports = dict(zip(plan.nodes, free_ports(len(plan.nodes)), strict=True))
+        self.routes = {
+            link: Route(self._link_ports[link.target])
+            for link in all_links(plan.nodes)
+            if region_of(link.source) != region_of(link.target)
+        }
+
+    @classmethod
+    def require(cls, wiring: Wiring) -> None:
+        if wiring.secure:
+            raise SettingError("the lab runs regions only without --secure")
+
+    def _own(self, node: str) -> dict[str, object]:
+        return {"link_port": self._link_ports[node], **super()._own(node)}
+
+    async def start(self, put_away: AsyncExitStack) -> None:
+        self._directory.mkdir(mode=0o700)
+        await super().start(put_away)
+        homes = {client.name: client.nodes[0] for client in self._plan.clients}
+        far = {
+            link: [latency(stream, DELAY_MS) for stream in Stream]
+            for link in self.mesh.links
+            if region_of(homes.get(link.source, link.source)) != region_of(link.target)
+        }
+        await self.mesh.apply("distance", disturb_each("distance", far))
+        await self._link()
+        for cluster in self._clusters.values():
+            async with admin_of(cluster) as client:
+                for kind in dict.fromkeys(mode.conflicts for mode in self._plan.modes):
+                    claims = str(self._plan.parameters["claims"]) if kind is Conflicts.REDIS else ""
+                    await client.regions.share(kind, among=[*self._clusters], claims=claims)
+        if not await until(self._all_serve, within_s=_SHARED_S_MAX):
+            raise ClusterError(f"after {_SHARED_S_MAX:g} s a region does not serve what is shared")
+
+    async def _link(self) -> None:
+        cards = {}
+        for name, other in permutations(self._clusters, 2):
+            links = zip(self.nodes_of(other), self.nodes_of(name), strict=True)
+            addresses = [str(self.mesh.dialled(Link(*link))) for link in links]
+            async with admin_of(self._clusters[name]) as client:
+                cards[other] = await client.regions.card(name, addresses)
+        for name, card in cards.items():
+            async with admin_of(self._clusters[name]) as client:
+                await client.regions.add(card)
+
+    async def _all_serve(self) -> bool:
+        for cluster in self._clusters.values():
+            async with admin_of(cluster) as client:
+                status = await client.regions.status()
+            if status.silent or any(share.stage != "serving" for share in status.shares):
+                return False
+        return True
+
+    def nodes_of(self, region: str) -> list[str]:
+        """The names of a region's nodes."""
+        return [node for node in self.nodes if region_of(node) == region]
+
+    async def has_converged(self, nodes: Sequence[str]) -> bool:
+        with suppress(DynamoError):
+            for name, other in permutations(set(map(region_of, nodes)), 2):
+                async with admin_of(self._clusters[name]) as client:
+                    await client.regions.wait(other, _WAIT_S)
+            return await super().has_converged(nodes)
+        return False

@@ -1,0 +1,180 @@
+"""Redis or Valkey: the primary n1, its replicas n2 and n3, and the Sentinels s1, s2 and s3.
+
+A server announces one address to all others, but each link has a proxy of its own. So all announce
+the host 0.0.0.0, which Linux replaces by the caller's own address, and each calls from another
+loopback address. There the proxies of its links listen, on the announced ports.
+"""
+
+import asyncio
+import shutil
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack, aclosing, suppress
+from pathlib import Path
+from typing import Final
+
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Operation
+from chaos.clusters.host.ports import HOST, free_ports
+from chaos.clusters.host.waiting import until
+from chaos.clusters.observer import ObjectKey
+from chaos.clusters.proxies.mesh import NodePorts, Route
+from chaos.clusters.proxies.toxiproxy.server import TIED
+from chaos.errors import ClusterError, SettingError
+from chaos.experiments.trial.deployments.deployment import Store, Wiring
+from chaos.experiments.trial.plan import ClientPlan, TrialPlan
+from chaos.faults.links import Link, all_links
+from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.clients.redis import MASTER_NAME, CommandError, RedisClient, Servers, Word
+from chaos.workloads.logins import command
+from dynamo.core.ids import Address, NodeId
+from dynamo.local.server_process import ServerProcess
+
+SERVERS: Final = ("n1", "n2", "n3")
+SENTINELS: Final = ("s1", "s2", "s3")
+
+DOWN_AFTER_MS: Final = 1000
+"""Sentinel's default is 30 s. This is about when the lab's nodes take each other for down."""
+
+_ANY: Final = "0.0.0.0"
+_ASK_S_MAX: Final = 1.0
+_ACQUAINTED_S_MAX: Final = 30.0
+
+
+def program() -> str:
+    """The server's program. Raises `SettingError` if there is none."""
+    found = shutil.which("redis-server") or shutil.which("valkey-server")
+    if found is None or sys.platform != "linux":
+        raise SettingError(
+            "this needs Linux, and redis-server or valkey-server 7.0 or later on PATH: get one with"
+            " `apt install redis-server`, `dnf install valkey`, or from https://valkey.io/download"
+        )
+    return found
+
+
+async def _ask(port: int, *words: Word) -> object:
+    """A server's reply, past the proxies; None if it gives none."""
+    servers = Servers(addresses={"it": Address(HOST, port)})
+    async with aclosing(RedisClient(servers, _ASK_S_MAX)) as client:
+        with suppress(CommandError):
+            return await client.ask("it", 0, *words)
+    return None
+
+
+class _Server(ServerProcess):
+    """It rewrites its own settings in a failover, and keeps them over a restart."""
+
+    def __init__(self, name: str, directory: Path, port: int, lines: Sequence[str]) -> None:
+        super().__init__(name, directory / "log")
+        self.port = port
+        (directory / "data").mkdir(parents=True)
+        own = [f"bind {HOST}", f"port {port}", "dir data"]
+        (directory / "redis.conf").write_text("\n".join([*own, *lines, ""]))
+
+    @property
+    def url(self) -> str:
+        return f"redis://{HOST}:{self.port}"
+
+    async def _spawn(self, log_fd: int) -> asyncio.subprocess.Process:
+        return await asyncio.create_subprocess_exec(
+            *(*TIED, program(), "redis.conf", *(["--sentinel"] if self.name in SENTINELS else [])),
+            cwd=self.log_path.parent,
+            stdin=asyncio.subprocess.PIPE,
+            stdout=log_fd,
+            stderr=asyncio.subprocess.STDOUT,
+            start_new_session=True,
+        )
+
+    async def _answers(self) -> bool:
+        return await _ask(self.port, "PING") == "PONG"
+
+
+class RedisWithSentinel(Store):
+    """The plan's `node` has the servers' settings, and its parameter `wait` the clients' WAIT."""
+
+    def __init__(self, plan: TrialPlan, directory: Path, wiring: Wiring) -> None:
+        super().__init__(plan, directory, wiring)
+        self._own = dict(zip(plan.nodes, free_ports(len(plan.nodes)), strict=True))
+        self._announced = dict(zip(plan.nodes, free_ports(len(plan.nodes)), strict=True))
+        self._hosts = {name: f"127.0.0.{last}" for last, name in enumerate(plan.nodes, start=2)}
+        self.ports = [NodePorts(NodeId(name), port, port) for name, port in self._own.items()]
+        self.routes = {
+            Link(source, target): Route(
+                self._own[target], Address(self._hosts[source], self._announced[target])
+            )
+            for source, target in all_links(plan.nodes)
+        }
+
+    @classmethod
+    def require(cls, wiring: Wiring) -> None:
+        program()
+
+    async def start(self, put_away: AsyncExitStack) -> None:
+        # A Sentinel that starts before the replicas are there would find them only 10 s later.
+        for names, is_ready in ((SERVERS, self._replicate), (SENTINELS, self._know_all)):
+            for name in names:
+                server = _Server(name, self._directory / name, self._own[name], self._lines(name))
+                self.processes[name] = server
+                put_away.push_async_callback(server.kill)
+                await server.start()
+                await server.ready()
+            if not await until(is_ready, within_s=_ACQUAINTED_S_MAX):
+                raise ClusterError(f"after {_ACQUAINTED_S_MAX:g} s {names} do not know each other")
+
+    def _lines(self, name: str) -> list[str]:
+        primary = f"{_ANY} {self._announced[SERVERS[0]]}"
+        prefix = "sentinel " if name in SENTINELS else "replica-"
+        lines = [
+            f"bind-source-addr {self._hosts[name]}",
+            f"{prefix}announce-ip {_ANY}",
+            f"{prefix}announce-port {self._announced[name]}",
+        ]
+        if name in SENTINELS:
+            return [
+                *lines,
+                f"sentinel monitor {MASTER_NAME} {primary} 2",
+                f"sentinel down-after-milliseconds {MASTER_NAME} {DOWN_AFTER_MS}",
+                # After a split vote they wait twice as long; the default would be 6 minutes.
+                f"sentinel failover-timeout {MASTER_NAME} {2 * DOWN_AFTER_MS}",
+            ]
+        lines += [f"{setting} {value}" for setting, value in self._plan.node.items()]
+        lines += ["repl-diskless-sync-delay 0"]
+        return lines if name == SERVERS[0] else [*lines, f"replicaof {primary}"]
+
+    async def _replicate(self) -> bool:
+        said = await _ask(self._own[SERVERS[0]], "INFO", "replication")
+        return str(said).count("state=online") == len(SERVERS) - 1
+
+    async def _know_all(self) -> bool:
+        known = f"slaves={len(SERVERS) - 1},sentinels={len(SENTINELS)}"
+        return all([known in str(await _ask(self._own[s], "INFO", "sentinel")) for s in SENTINELS])
+
+    def redis_servers(self, client: ClientPlan) -> Servers:
+        return self._servers(
+            {name: self.mesh.dialled(Link(client.name, name)) for name in self._own},
+            int(str(self._plan.parameters.get("wait", 0))),
+        )
+
+    def _servers(self, addresses: Mapping[str, Address], replicas_min: int = 0) -> Servers:
+        announced = {port: name for name, port in self._announced.items()}
+        return Servers(
+            addresses=addresses, sentinels=SENTINELS, announced=announced, replicas_min=replicas_min
+        )
+
+    async def has_converged(self, nodes: Sequence[str]) -> bool:
+        words = ("SENTINEL", "get-master-addr-by-name", MASTER_NAME)
+        named = [await _ask(self._own[sentinel], *words) for sentinel in SENTINELS]
+        return None not in named and named.count(named[0]) == len(named)
+
+    async def read_all(
+        self,
+        places: Mapping[ObjectKey, ConsistencyMode],
+        nodes: Sequence[str],
+        history: History,
+        timeout_s: float,
+    ) -> tuple[Operation, ...]:
+        servers = self._servers({name: Address(HOST, port) for name, port in self._own.items()})
+        async with LabClient("reader", "roaming", {}, history, timeout_s, redis=servers) as client:
+            for (_, bucket, key), mode in places.items():
+                await command(client, mode, "last reads", bucket, None, "GET", key)
+        return history.operations()

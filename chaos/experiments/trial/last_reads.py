@@ -1,0 +1,68 @@
+"""Reads every key through every node at the end of a trial, past the proxies.
+
+Correct replicas are not enough: a node may deny what it has, or ask the wrong nodes.
+"""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from itertools import islice
+from typing import Final
+
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Operation
+from chaos.clusters.observer import ObjectKey
+from chaos.workloads.clients.lab_client import History, LabClient
+from dynamo.credentials import NO_LOGIN, CredentialOptions
+
+READS_MAX: Final = 6000
+"""With many keys, each is read through fewer nodes to stay below this."""
+
+_RESTS_S: Final = (0.2, 0.5, 1.0, 0.0)
+"""Pauses after failed attempts; together longer than a node is wrongly suspected."""
+
+_AT_ONCE: Final = 24
+_WORKLOAD: Final = "last reads"
+
+
+async def read_all(
+    places: Mapping[ObjectKey, ConsistencyMode],
+    urls: Mapping[str, str],
+    history: History,
+    timeout_s: float,
+    login: CredentialOptions = NO_LOGIN,
+    *,
+    once: bool = False,
+) -> tuple[Operation, ...]:
+    """Read each key with its mode's quorums, through every node of `urls`.
+
+    With `once`, each key is read through only one node. The result includes failed attempts.
+    """
+    reads_max = len(places) if once else READS_MAX
+    room = asyncio.Semaphore(_AT_ONCE)
+    async with LabClient("reader", "roaming", urls, history, timeout_s, login) as client:
+
+        async def read(place: ObjectKey, node: str) -> None:
+            _, bucket, key = place
+            async with room:
+                for rest_s in _RESTS_S:
+                    reply = await client.get(places[place], _WORKLOAD, bucket, key, node)
+                    if reply.is_ok:
+                        return
+                    await asyncio.sleep(rest_s)
+
+        async with asyncio.TaskGroup() as group:
+            for place, node in islice(_in_turn(places, tuple(urls)), reads_max):
+                group.create_task(read(place, node))
+    return history.operations()
+
+
+def _in_turn(
+    places: Iterable[ObjectKey], nodes: tuple[str, ...]
+) -> Iterable[tuple[ObjectKey, str]]:
+    """Pairs of object and node, ordered so that every prefix spreads evenly over both."""
+    ordered = tuple(places)
+    return (
+        (place, nodes[(number + turn) % len(nodes)])
+        for turn in range(len(nodes))
+        for number, place in enumerate(ordered)
+    )

@@ -1,0 +1,199 @@
+"""What a trial is made of, as plain data: nodes, clients, what they ask for, and what breaks."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from random import Random
+from typing import Final
+
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import StoreKind
+from chaos.faults.plans import Cut, Scheduled
+from chaos.workloads.workload import Workload
+
+NODES: Final = ("n1", "n2", "n3", "n4", "n5")
+
+PARTITIONS: Final = 64
+
+CALM_S: Final = 2.0
+AFTER_S: Final = 1.5
+CONVERGENCE_S_MAX: Final = 30.0
+
+AROUND_S: Final = 9.0
+"""Seconds that a trial needs besides its load: to start, to converge, and to read all keys."""
+
+NOTICED_S: Final = 2.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientPlan:
+    """A client, and where it stands.
+
+    Attributes:
+        side: the side of a cut it is on, or `roaming`.
+        nodes: whom it asks, drawn evenly.
+    """
+
+    name: str
+    side: str
+    nodes: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LoadSpec:
+    """Part of a load: what clients do in one mode, and how often.
+
+    Attributes:
+        workload: creates the `Workload` from the mode and the options, once for each trial.
+        rate_hz: workload steps started per second, by all clients together.
+        at_random: steps start as a Poisson process, instead of evenly spaced.
+        seed: flows with the same seed get keys in the same partitions, and make the same random
+            choices at the same times. If empty, the flow is independent of the others.
+    """
+
+    workload: Callable[..., Workload]
+    mode: ConsistencyMode
+    rate_hz: float
+    options: Mapping[str, object] = field(default_factory=dict)
+    at_random: bool = False
+    seed: str = ""
+
+    def make(self) -> Workload:
+        """A new instance of the workload."""
+        workload = self.workload(self.mode, **self.options)
+        if self.seed:
+            workload.place_keys(Random(self.seed), PARTITIONS)
+        return workload
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MembershipChange:
+    """An operator's change of the members.
+
+    Attributes:
+        through: the node that is asked.
+        join: new nodes.
+        replace: by lost node, the new one that takes its places.
+        leave: members that hand over their data and exit.
+        is_first: it is ordered just before the first fault, which then hits the move.
+    """
+
+    through: str
+    join: tuple[str, ...] = ()
+    replace: Mapping[str, str] = field(default_factory=dict)
+    leave: tuple[str, ...] = ()
+    is_first: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrialPlan:
+    """The description of one trial: its cluster, clients, load and faults.
+
+    For an experiment without its own `perform`, `load` and `faults` define all that happens.
+    `modes`, `clients`, `cut` and `expected_s` are derived from them unless they are given.
+
+    Attributes:
+        name: the name of the trial's directory, e.g. `refuse`.
+        title: what distinguishes this trial from the others, in words.
+        modes: the quorum settings that its clients use; by default those of the load.
+        clients: the clients; by default one for each node, which sends to any node on the same
+            side.
+        sides: the groups of nodes that a network split separates, by name; empty without a split.
+        cut: how links are cut (a `CutKind`); "" if no link is cut, or the faults use several kinds.
+        expected_s: the approximate duration of the trial, for the progress bar.
+        store: the kind of store under test.
+        nodes: the names of the nodes.
+        node: node settings that override the lab's defaults on every node.
+        cluster: cluster settings that override the lab's defaults.
+        own: further settings for single nodes, by node name.
+        load: what clients do.
+        faults: what is broken, and when.
+        change: a membership change, requested when the first fault's duration starts. Its new nodes
+            are the last of `nodes`; they run from the start, and wait to join.
+        calm_s: how long the load lasts before the first fault.
+        after_s: how long the load lasts after the last fault.
+        convergence_s_max: how long replicas may take to become equal after all faults have ended.
+        direct: nodes and clients reach each other directly, without the proxies.
+        redis_only: the clients' proxies lead to the Redis ports. Otherwise they lead to the HTTP
+            ports, and Redis clients connect directly.
+        power_may_fail: track which disk writes the nodes have synced, so that a power cut can be
+            simulated; Linux only.
+        frugal: send few monitoring requests: compare the replicas of few keys in each sample, and
+            make each key's final read through only one node.
+        parameters: further values that the experiment or the store under test reads.
+    """
+
+    name: str
+    title: str
+    modes: tuple[ConsistencyMode, ...] = ()
+    clients: Sequence[ClientPlan] = ()
+    expected_s: float = 0.0
+    sides: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    cut: str = ""
+    store: StoreKind = StoreKind.CLUSTER
+    nodes: tuple[str, ...] = NODES
+    node: Mapping[str, object] = field(default_factory=dict)
+    cluster: Mapping[str, object] = field(default_factory=dict)
+    own: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
+    load: Sequence[LoadSpec] = ()
+    faults: Sequence[Scheduled] = ()
+    change: MembershipChange | None = None
+    calm_s: float = CALM_S
+    after_s: float = AFTER_S
+    convergence_s_max: float = CONVERGENCE_S_MAX
+    direct: bool = False
+    redis_only: bool = False
+    power_may_fail: bool = False
+    frugal: bool = False
+    parameters: Mapping[str, object] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        kinds = {str(each.fault.kind) for each in self.faults if isinstance(each.fault, Cut)}
+        ends_s = [each.until_s + NOTICED_S * each.once_known for each in self.faults]
+        follows = {
+            "modes": tuple(dict.fromkeys(flow.mode for flow in self.load)),
+            "clients": crew(self.sides or {"all": self.nodes}),
+            "cut": kinds.pop() if len(kinds) == 1 else "",
+            "expected_s": self.calm_s + max(ends_s, default=0) + self.after_s + AROUND_S,
+        }
+        for name, value in follows.items():
+            if not getattr(self, name):
+                object.__setattr__(self, name, value)
+
+    @property
+    def newcomers(self) -> int:
+        """How many of the nodes are no members at first."""
+        return 0 if self.change is None else len(self.change.join) + len(self.change.replace)
+
+
+def crew(
+    sides: Mapping[str, Sequence[str]], *, each: int = 1, roaming: int = 0
+) -> tuple[ClientPlan, ...]:
+    """`each` clients for each node, who ask any node of their side, and `roaming` who ask all."""
+    everywhere = tuple(node for nodes in sides.values() for node in nodes)
+    pinned = [
+        ClientPlan(name=f"{side.lower()}{number}", side=side, nodes=tuple(nodes))
+        for side, nodes in sides.items()
+        for number in range(1, each * len(nodes) + 1)
+    ]
+    free = [
+        ClientPlan(name=f"r{number}", side="roaming", nodes=everywhere)
+        for number in range(1, roaming + 1)
+    ]
+    return (*pinned, *free)
+
+
+def in_each(
+    modes: Iterable[ConsistencyMode],
+    workload: Callable[..., Workload],
+    rate_hz: float,
+    *,
+    at_random: bool = False,
+    **options: object,
+) -> tuple[LoadSpec, ...]:
+    """One `LoadSpec` of a workload for each mode."""
+    return tuple(
+        LoadSpec(
+            workload=workload, mode=mode, rate_hz=rate_hz, options=options, at_random=at_random
+        )
+        for mode in modes
+    )

@@ -1,1 +1,0 @@
-"""What a run is made of and what it leaves behind, as plain data."""

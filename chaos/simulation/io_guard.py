@@ -1,0 +1,138 @@
+"""The seal round a simulation: real time, real rng, threads and sockets raise inside it.
+
+A simulation is worth something only if its seed decides everything. What is asked of the real world
+by mistake would work, and show up months later as a failure that does not replay. So the module
+functions that lead out are replaced while a simulation runs, for its thread only, and each call
+raises `RealIoError` with the caller's name. A product that swallows the error is found anyway:
+the seal remembers, and `Seal.check` raises at the end.
+
+Not seen: a function that was imported by name before (`from time import monotonic`), and what C
+code asks for by itself (`datetime.now`). Lint rules and the comparison of traces cover those.
+"""
+
+import os
+import random
+import socket
+import subprocess
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+from typing import Any
+
+from chaos.simulation import interception
+from chaos.simulation.interception import Handler, Site, intercepted
+
+# These may ask: a log record carries a time of its own, and Hypothesis measures the collector.
+_TRUSTED = frozenset({"logging", "hypothesis"})
+
+# These only pass on what others asked of them, so the caller named is the one behind them.
+_CARRIERS = frozenset(
+    {"random", "secrets", "uuid", "tempfile", "threading", "socket", "subprocess", "concurrent"}
+)
+
+_CLOCK_NAMES = (
+    "time",
+    "time_ns",
+    "monotonic",
+    "monotonic_ns",
+    "perf_counter",
+    "perf_counter_ns",
+    "process_time",
+    "process_time_ns",
+    "sleep",
+)
+
+SHARED_GENERATOR_METHODS = tuple(name for name in random.__all__ if name.islower())
+"""The functions of `random`: methods of one hidden generator, which anybody may have moved."""
+
+GUARDED_SITES = (
+    *(Site(time, name, f"time.{name}") for name in _CLOCK_NAMES),
+    *(Site(random, name, f"random.{name}") for name in SHARED_GENERATOR_METHODS),
+    Site(random.Random, "seed", "random.Random.seed"),
+    Site(os, "urandom", "os.urandom"),
+    Site(random, "_urandom", "random.SystemRandom"),
+    Site(threading.Thread, "start", "threading.Thread.start"),
+    Site(socket.socket, "__init__", "socket.socket"),
+    Site(socket, "getaddrinfo", "socket.getaddrinfo"),
+    Site(subprocess.Popen, "__init__", "subprocess.Popen"),
+)
+
+_OWN_FILES = (__file__, interception.__file__)
+
+
+class RealIoError(Exception):
+    """Simulated code tried to use a real clock, socket, thread or other outside resource.
+
+    Attributes:
+        what: the function or resource that the code asked for.
+        stack: the stack of that call.
+    """
+
+    def __init__(self, what: str, frame: FrameType) -> None:
+        where = f"{frame.f_code.co_filename}:{frame.f_lineno}, in {frame.f_code.co_name}"
+        super().__init__(f"{what} was called inside a simulation by {where}")
+        self.what = what
+        self.stack = traceback.extract_stack(frame)
+
+
+class Seal:
+    """What one simulation was refused."""
+
+    def __init__(self) -> None:
+        self.escapes: list[RealIoError] = []
+
+    def refuse(self, what: str) -> RealIoError:
+        """Remember and return the error to raise."""
+        escape = RealIoError(what, _asker())
+        self.escapes.append(escape)
+        return escape
+
+    def check(self) -> None:
+        """Raise the first escape, if there was one."""
+        if self.escapes:
+            raise self.escapes[0]
+
+    def guard(self, what: str) -> Handler:
+        """A handler that calls the original for trusted callers, and refuses everybody else."""
+
+        def guarded(original: Callable[..., Any], /, *args: object, **options: object) -> object:
+            if _package(_asker()) in _TRUSTED:
+                return original(*args, **options)
+            raise self.refuse(what)
+
+        return guarded
+
+
+@contextmanager
+def sealed() -> Iterator[Seal]:
+    """Inside the block, real clocks, randomness, sockets and threads raise in this thread."""
+    seal = Seal()
+
+    def seed(
+        original: Callable[..., Any], rng: random.Random, a: object = None, version: int = 2
+    ) -> object:
+        if a is not None:
+            return original(rng, a, version)
+        return seal.guard("random.Random() without a seed")(original, rng)
+
+    guards = {site.key: seal.guard(site.key) for site in GUARDED_SITES}
+    with intercepted(GUARDED_SITES, guards | {"random.Random.seed": seed}, are_guards=True):
+        yield seal
+
+
+def _asker() -> FrameType:
+    """The innermost frame that belongs neither to the seal nor to a carrier."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None:
+        if frame.f_code.co_filename not in _OWN_FILES and _package(frame) not in _CARRIERS:
+            return frame
+        frame = frame.f_back
+    return sys._getframe(1)
+
+
+def _package(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__", "")).partition(".")[0]

@@ -1,0 +1,203 @@
+"""Runs another program against a real cluster, while faults come and go."""
+
+import asyncio
+import itertools
+import os
+import secrets
+import signal
+import socket
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from random import Random
+from typing import Final, NamedTuple
+
+from aiohttp import web
+
+from chaos.clusters.control import ON_CHANGE_APPLIED, ClusterControl
+from chaos.clusters.host.ports import HOST
+from chaos.clusters.proxies.toxiproxy.install import Say
+from chaos.errors import LabError
+from chaos.faults.fault import FaultSpec
+from dynamo.errors import DynamoError
+from dynamo.terminal.options import NODES_VARIABLE
+
+_FAULT_FREE_S: Final = (0.5, 2.0)
+_FAULT_DURATION_S: Final = (1.0, 4.0)
+_STOP_S_MAX: Final = 5.0
+_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+
+
+class Turn(NamedTuple):
+    """One step of the fault schedule: `calm_s` without a fault, and then a fault.
+
+    `lasts_s` counts from when the nodes have noticed the fault.
+    """
+
+    calm_s: float
+    fault: FaultSpec
+    lasts_s: float
+
+
+def turns(seed: int, nodes: Sequence[str], faults: Sequence[FaultSpec]) -> Iterator[Turn]:
+    """An endless fault schedule: cycles through `faults`, or draws random ones if it is empty."""
+    rng = Random(seed)
+    for given in itertools.cycle(faults or [None]):
+        yield Turn(
+            rng.uniform(*_FAULT_FREE_S),
+            given or _drawn(rng, nodes),
+            rng.uniform(*_FAULT_DURATION_S),
+        )
+
+
+def _drawn(rng: Random, nodes: Sequence[str]) -> FaultSpec:
+    one, other = rng.sample(nodes, 2)
+    side = ",".join(sorted(rng.sample(nodes, rng.randint(1, len(nodes) // 2))))
+    words = [
+        *[f"split {side}"] * 3,
+        f"cut {one} {other} --one-way",
+        f"delay {one} --ms {rng.choice([100, 300, 1000])}",
+        f"kill {one}",
+        f"pause {one}",
+        f"lose-replies {one}",
+        f"clock {one} {rng.choice([-30, -3, 3, 30])}",
+    ]
+    return FaultSpec.parse(rng.choice(words)).among(nodes)
+
+
+class Execution:
+    """Runs the user's command once, against a new cluster under a schedule of faults."""
+
+    def __init__(self, command: Sequence[str], schedule: Iterator[Turn], say: Say) -> None:
+        self._command, self._schedule, self._say = command, schedule, say
+        self._process: asyncio.subprocess.Process | None = None
+        self._signal = 0
+        self._begun_s = 0.0
+        self._faults = 0
+        self._recovery_requested = asyncio.Event()
+
+    async def run(self, nodes: int) -> int:
+        """The command's exit status, or 128 plus the number of the signal that ended it.
+
+        Raises:
+            LabError, DynamoError: the cluster did not start, or did not notice a fault in time.
+            OSError: the command cannot be started.
+        """
+        main = asyncio.current_task()
+        assert main is not None
+        for number in _SIGNALS:
+            asyncio.get_running_loop().add_signal_handler(number, self._on_signal, number, main)
+        with tempfile.TemporaryDirectory("-dynamo") as directory, suppress(asyncio.CancelledError):
+            async with ClusterControl(
+                Path(directory), nodes=nodes, for_tests=True, say_progress=self._say
+            ) as control:
+                return await self._under_faults(control)
+        return 128 + self._signal
+
+    def _on_signal(self, number: int, main: asyncio.Task[object]) -> None:
+        if self._process is None and not self._signal:
+            self._signal = number
+            main.cancel()
+        elif not (number in (signal.SIGINT, signal.SIGQUIT) and _is_in_foreground()):
+            # The terminal sends SIGINT and SIGQUIT to a foreground command itself.
+            self._send(number)
+
+    def _send(self, number: int) -> None:
+        if self._process is not None and self._process.returncode is None:
+            with suppress(ProcessLookupError):
+                os.kill(self._process.pid, number)
+
+    async def _under_faults(self, control: ClusterControl) -> int:
+        async def recovered() -> str:
+            self._recovery_requested.set()
+            return await asyncio.shield(breaking)
+
+        async with _serve_callback(recovered) as recover_url:
+            variables = {
+                NODES_VARIABLE: ",".join(control.urls()),
+                "DYNAMO_REDIS_URLS": ",".join(map(control.redis_url, control.nodes)),
+                "DYNAMO_RECOVER_URL": recover_url,
+            }
+            breaking = asyncio.create_task(self._inject_until_recovery(control))
+            try:
+                self._process = process = await asyncio.create_subprocess_exec(
+                    *self._command, env=os.environ | variables
+                )
+                ended = asyncio.create_task(process.wait())
+                await asyncio.wait([ended, breaking], return_when=asyncio.FIRST_COMPLETED)
+                if breaking.done() and (failure := breaking.exception()):
+                    self._send(signal.SIGTERM)
+                    await asyncio.wait([ended], timeout=_STOP_S_MAX)
+                    self._send(signal.SIGKILL)
+                    await ended
+                    raise failure
+                status = await ended
+            finally:
+                breaking.cancel()
+                await asyncio.wait([breaking])
+        if not self._faults:
+            did = "asked to recover" if self._recovery_requested.is_set() else "ended"
+            self._say(f"the command {did} before any fault began, so it met none")
+        return status if status >= 0 else 128 - status
+
+    async def _inject_until_recovery(self, control: ClusterControl) -> str:
+        self._begun_s = asyncio.get_running_loop().time()
+        for turn in self._schedule:
+            if await self._is_recovery_requested_within(turn.calm_s):
+                break
+            await self._break(control, turn)
+        await control.recover()
+        self._tell("all is healed, all replicas are equal, and no fault follows")
+        return "recovered\n"
+
+    async def _break(self, control: ClusterControl, turn: Turn) -> None:
+        def begun() -> None:
+            self._faults += 1
+            self._tell(f"{turn.fault.sentence} ({turn.fault})")
+
+        before = ON_CHANGE_APPLIED.set(begun)
+        await control.make(turn.fault, turn)
+        await self._is_recovery_requested_within(turn.lasts_s)
+        ON_CHANGE_APPLIED.set(lambda: self._tell("that fault has ended"))
+        await control.undo(turn)
+        ON_CHANGE_APPLIED.reset(before)
+
+    async def _is_recovery_requested_within(self, wait_s: float) -> bool:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._recovery_requested.wait(), wait_s)
+        return self._recovery_requested.is_set()
+
+    def _tell(self, said: str) -> None:
+        self._say(f"{asyncio.get_running_loop().time() - self._begun_s:5.1f} s  {said}")
+
+
+@asynccontextmanager
+async def _serve_callback(work: Callable[[], Awaitable[str]]) -> AsyncIterator[str]:
+    """Serve a URL that calls `work` and responds with its result.
+
+    The path is random, so that a web page in the user's browser cannot guess it.
+    """
+
+    async def handle(_: web.Request) -> web.Response:
+        try:
+            return web.Response(text=await work())
+        except (LabError, DynamoError) as error:
+            return web.Response(text=f"{error}\n", status=503)
+
+    app, path = web.Application(), f"/{secrets.token_hex(8)}"
+    app.router.add_route("*", path, handle)
+    runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.2)
+    await runner.setup()
+    try:
+        listener = socket.create_server((HOST, 0))
+        await web.SockSite(runner, listener).start()
+        yield f"http://{HOST}:{listener.getsockname()[1]}{path}"
+    finally:
+        await runner.cleanup()
+
+
+def _is_in_foreground() -> bool:
+    with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
+        return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    return False

@@ -1,0 +1,156 @@
+"""The pytest plugin, which pytest loads in every project that has this package installed.
+
+It is installed as a top-level module, since a project may have a `chaos` or `dynamo` of its own. It
+imports neither until a test uses one of its fixtures, and it must load under any pytest.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from pkgutil import iter_modules
+from typing import Any, Final, NoReturn
+
+import pluggy
+import pytest
+
+_SIMULATION_FIXTURE: Final = "dynamo_simulation"
+
+_LANDMARKS: Final = {"dynamo": "rpc/wire.py", "chaos": "testing/breakable.py"}
+"""For each of our packages, a file that tells it from another package of that name."""
+
+
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    """Add the command-line options of the fault search."""
+    _keep_packages_from_rewriting(pluginmanager)
+
+    def positive_number(text: str) -> int:
+        return whole_number(text) or int("")
+
+    def whole_number(text: str) -> int:
+        return int(text if text.isdigit() else "")
+
+    add = parser.getgroup("dynamo", "faults of a Dynamo cluster").addoption
+    add("--dynamo-seeds", type=positive_number, metavar="N", help="search N seeds in each test")
+    add("--dynamo-first-seed", type=whole_number, default=0, metavar="N", help="begin at seed N")
+    add("--dynamo-keep-going", action="store_true", help="count all seeds that fail")
+    add("--dynamo-replay", metavar="RUN", help="repeat the run that a failure has printed")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Register the marker `dynamo_faults`."""
+    config.addinivalue_line(
+        "markers",
+        "dynamo_faults(seeds=20, nodes=5, faults=[VERB, ...], timeout_s=600): how a test with the"
+        " fixture dynamo_simulation is searched",
+    )
+
+
+@pytest.fixture
+def dynamo_cluster(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> object:
+    """Five real nodes that the test can break. They are healed and empty when it begins."""
+    _prepare_imports("dynamo_cluster")
+    from chaos.testing.fixtures.cluster import empty_cluster
+
+    return empty_cluster(pytestconfig, tmp_path_factory)
+
+
+@pytest.fixture
+def dynamo_simulation() -> object:
+    """Five nodes on virtual time. The test runs many times, under drawn faults."""
+    _prepare_imports(_SIMULATION_FIXTURE)
+    from chaos.testing.fixtures.per_run import CLUSTER
+
+    return CLUSTER
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Register the hooks of simulated tests, before the fixtures of the first are set up."""
+    if _is_simulated(item):
+        _prepare_imports(_SIMULATION_FIXTURE)
+        from chaos.testing.fixtures import hooks
+
+        if not item.config.pluginmanager.is_registered(hooks):
+            item.config.pluginmanager.register(hooks)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_call(item: pytest.Item) -> None:
+    """Fail a test whose marker would have no effect."""
+    if any(one.name == "dynamo_faults" for one in item.own_markers) and not _is_simulated(item):
+        _fail(f"the marker dynamo_faults needs the fixture {_SIMULATION_FIXTURE}")
+
+
+def pytest_terminal_summary(terminalreporter: Any) -> None:  # noqa: ANN401  no type in pytest 8.3
+    """Print, for each simulated test that passed, how many seeds and requests faults affected."""
+    lines = [
+        f"{report.nodeid}: {summary}"
+        for report in terminalreporter.stats.get("passed", ())
+        for name, summary in report.user_properties
+        if name == _SIMULATION_FIXTURE
+    ]
+    if lines:
+        terminalreporter.write_sep("-", _SIMULATION_FIXTURE)
+        terminalreporter.write_line("\n".join(lines))
+
+
+def _is_simulated(item: pytest.Item) -> bool:
+    return isinstance(item, pytest.Function) and _SIMULATION_FIXTURE in item.fixturenames
+
+
+def _keep_packages_from_rewriting(pluginmanager: pytest.PytestPluginManager) -> None:
+    """Let our packages load from their bytecode.
+
+    pytest marks each package of a distribution that has a plugin, to parse its modules and rewrite
+    their assertions. No public interface takes a mark back.
+    """
+    hook = getattr(pluginmanager, "rewrite_hook", None)
+    getattr(hook, "_must_rewrite", set()).difference_update(_LANDMARKS)
+    getattr(hook, "_marked_for_rewrite_cache", {}).clear()
+
+
+def _prepare_imports(fixture: str) -> None:
+    """Make the fixture's modules importable, or fail the test with the reason."""
+    has_wrappers = "wrapper" in inspect.signature(pytest.hookimpl).parameters
+    if not hasattr(pytest, "StashKey") or (fixture == _SIMULATION_FIXTURE and not has_wrappers):
+        _fail(
+            f"pytest {pytest.__version__} with pluggy {pluggy.__version__} is too old for the"
+            f" fixture {fixture}; run `pip install --upgrade pytest pluggy`"
+        )
+    for package, landmark in _LANDMARKS.items():
+        places = _locate(package)
+        if any((Path(place) / landmark).exists() for place in places):
+            continue
+        if package != "chaos" or not _share_name_chaos(places):
+            _fail(
+                f"the fixture {fixture} needs the package `{package}` of dynamo-kv, but"
+                f" {', '.join(places)} hides it; rename that, or add an __init__.py to the folder"
+                " that holds it"
+            )
+
+
+def _locate(package: str) -> list[str]:
+    """The folders of the package that `import` would give, or the file if it is a plain module."""
+    if module := sys.modules.get(package):
+        return [*getattr(module, "__path__", [getattr(module, "__file__", None) or repr(module)])]
+    spec = find_spec(package)
+    return [*(spec.submodule_search_locations or [str(spec.origin)])] if spec else []
+
+
+def _share_name_chaos(places: list[str]) -> bool:
+    """Add our modules to the project's own package `chaos`. False if their names collide."""
+    here = Path(__file__).parent
+    ours = str(here / "chaos" if (here / "chaos").is_dir() else here.parents[1])  # or in a checkout
+    our_names = {module.name for module in iter_modules([ours])} - {"__main__"}
+    is_package = all(Path(place).is_dir() for place in places)
+    if not is_package or any(module.name in our_names for module in iter_modules(places)):
+        return False
+    import_module("chaos").__path__ = [*places, ours]
+    return True
+
+
+def _fail(message: str) -> NoReturn:
+    pytest.fail(message, pytrace=False)

@@ -1,0 +1,598 @@
+"""Named clients of the cluster under test, and the history of their requests and answers.
+
+Each request goes to one given node and is never retried elsewhere, so the answer is that node's.
+A write without a clear answer, and any request that never returned, is recorded as unknown.
+"""
+
+import asyncio
+import copy
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
+from functools import partial
+from random import Random
+from typing import Final, Self, cast
+
+import msgspec
+
+from chaos.checkers.recordings.expiry import TOUCH
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Action, KeyList, Operation, Outcome
+from chaos.checkers.recordings.values import TaggedValue, text_of
+from chaos.workloads.clients.bulk import BulkBucket
+from chaos.workloads.clients.redis import RedisClient, Servers
+from dynamo.client.buckets import BucketClient, OnReceipt
+from dynamo.client.client import Client
+from dynamo.client.errors import Refused, Unavailable
+from dynamo.client.options import PutOptions, ReadOptions, UpdateOptions
+from dynamo.client.sessions import Session
+from dynamo.client.values import Context, Found
+from dynamo.core.values import Value
+from dynamo.credentials import NO_LOGIN, CredentialOptions
+from dynamo.errors import (
+    BadRequest,
+    DeadlineExceeded,
+    DynamoError,
+    OutOfSpace,
+    QuorumError,
+    RequestError,
+)
+
+NEVER_RETURNED: Final = "it had not returned when the load ended"
+
+_ENTRY: Final = ("lab_bin", "all")
+_ERROR_CHARACTERS_MAX: Final = 200
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reply:
+    """The result of one request.
+
+    Attributes:
+        index: of its operation in the history.
+        shown: the values shown; None if it shows none, or did not succeed.
+        context: to base a write on; None if it gave none.
+    """
+
+    index: int
+    outcome: Outcome
+    shown: tuple[str, ...] | None = None
+    context: Context | None = None
+
+    @property
+    def is_ok(self) -> bool:
+        """Whether it succeeded."""
+        return self.outcome is Outcome.OK
+
+
+class History:
+    """What all clients of a trial did, numbered as it was invoked.
+
+    Attributes:
+        clock_s: seconds since the trial began.
+        lists: the lists of keys that were answered to their end.
+        acknowledged: set at each acknowledgement of a write; who waits for it clears it first.
+    """
+
+    def __init__(self, clock_s: Callable[[], float]) -> None:
+        self.clock_s = clock_s
+        self.lists: list[KeyList] = []
+        self.acknowledged = asyncio.Event()
+        self._invoked = 0
+        self._returned: list[Operation] = []
+        self._under_way: dict[int, Operation] = {}
+        self._writes: dict[str, int] = {}
+        self._remarks: dict[int, str] = {}
+
+    def operations(self) -> tuple[Operation, ...]:
+        """All operations so far, by `index`. Those in progress are unknown, and end now."""
+        now_s = self.clock_s()
+        cut_short = [
+            msgspec.structs.replace(operation, returned_s=now_s)
+            for operation in self._under_way.values()
+        ]
+        operations = sorted((*self._returned, *cut_short), key=lambda o: o.index)
+        return tuple(
+            msgspec.structs.replace(operation, note=self._remarks[operation.index])
+            if operation.index in self._remarks
+            else operation
+            for operation in operations
+        )
+
+    def remark(self, index: int, note: str) -> None:
+        """Add a note to an operation that has returned."""
+        self._remarks[index] = note
+
+    @property
+    def under_way(self) -> int:
+        """How many have not returned."""
+        return len(self._under_way)
+
+    def next_number(self, client: str) -> int:
+        """The number of a client's next write, from 1; no two of a trial share name and number."""
+        number = self._writes[client] = self._writes.get(client, 0) + 1
+        return number
+
+    def invoke(
+        self,
+        client: "LabClient",
+        action: Action,
+        mode: ConsistencyMode,
+        *,
+        workload: str,
+        bucket: str,
+        key: str,
+        node: str,
+        intended_s: float | None,
+        written: str | None = None,
+        based_on: int | None = None,
+        note: str = "",
+    ) -> Operation:
+        """Record that a request is sent. Its outcome is unknown until `end` is called."""
+        invoked_s = self.clock_s()
+        operation = Operation(
+            index=self._invoked,
+            workload=workload,
+            mode=mode.name,
+            client=client.name,
+            side=client.side,
+            node=node,
+            action=action,
+            bucket=bucket,
+            key=key,
+            intended_s=invoked_s if intended_s is None else intended_s,
+            invoked_s=invoked_s,
+            returned_s=invoked_s,
+            outcome=Outcome.INFO,
+            error=NEVER_RETURNED,
+            written=written,
+            based_on=based_on,
+            note=note,
+        )
+        self._invoked += 1
+        self._under_way[operation.index] = operation
+        return operation
+
+    def end(
+        self,
+        operation: Operation,
+        outcome: Outcome,
+        *,
+        status: int | None = None,
+        error: str | None = None,
+        acks: int | None = None,
+        shown: tuple[str, ...] | None = None,
+        shown_deleted: bool = False,
+    ) -> None:
+        """Record the outcome of a request."""
+        del self._under_way[operation.index]
+        ended = msgspec.structs.replace(
+            operation,
+            returned_s=self.clock_s(),
+            outcome=outcome,
+            status=status,
+            error=error,
+            acks=acks,
+            shown=shown,
+            shown_deleted=shown_deleted,
+        )
+        self._returned.append(ended)
+        if ended.is_write and outcome is Outcome.OK:
+            self.acknowledged.set()
+
+
+class LabClient:
+    """One client, for use inside `async with`.
+
+    Failures are recorded, not raised. Only an invalid request raises, which is a bug in the lab.
+
+    Attributes:
+        name: who it is.
+        base: the client whose connections and memories it shares; itself, unless it is a lane.
+        side: where it stands in the experiment's cut.
+        nodes: whom it may ask.
+        timeout_s: how long it waits for an answer.
+        redis: its client of the Redis protocol.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        side: str,
+        urls: Mapping[str, str],
+        history: History,
+        timeout_s: float,
+        login: CredentialOptions = NO_LOGIN,
+        redis: Servers | None = None,
+    ) -> None:
+        """Opens nothing yet. `urls` are by node, and `login` is for a secure cluster."""
+        self.name = self.base = name
+        self.side = side
+        self.nodes = tuple(urls)
+        self.timeout_s = timeout_s
+        self.history = history
+        self.redis = RedisClient(redis or Servers(), timeout_s)
+        self._urls = dict(urls)
+        self._login = login
+        self._clients: dict[str, Client] = {}
+        self._buckets: dict[tuple[str, str, str], BucketClient] = {}
+        self._sessions = defaultdict[tuple[str, str], Session](Session)
+        self._open = AsyncExitStack()
+
+    async def __aenter__(self) -> Self:
+        self._open.push_async_callback(self.redis.aclose)
+        for node, url in self._urls.items():
+            client = Client([url], timeout_s=self.timeout_s, rest_s=0.0, **self._login)
+            self._clients[node] = await self._open.enter_async_context(client)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._open.aclose()
+
+    def lane(self, number: int) -> "LabClient":
+        """The same client under another name, for one of several concurrent requests."""
+        lane = copy.copy(self)
+        lane.name = f"{self.base}.{number}"
+        return lane
+
+    def in_bulk(
+        self, mode: ConsistencyMode, bucket: str, node: str, owner: asyncio.TaskGroup
+    ) -> "LabClient":
+        """The same client for one bucket and node. Its concurrent requests go as bulk requests."""
+        joined = cast("BucketClient", BulkBucket(self._bucket(node, mode, bucket), owner))
+        client = copy.copy(self)
+        client.nodes, client._buckets = (node,), {(node, mode.bucket_type, bucket): joined}
+        return client
+
+    def draw_node(self, rng: Random) -> str:
+        """A random node among those that this client may ask."""
+        return rng.choice(self.nodes)
+
+    async def get(
+        self,
+        mode: ConsistencyMode,
+        workload: str,
+        bucket: str,
+        key: str,
+        node: str,
+        *,
+        intended_s: float | None = None,
+        note: str = "",
+        on_receipt: OnReceipt | None = None,
+    ) -> Reply:
+        """Read a key through `node`, with the quorum and the bucket type of `mode`.
+
+        `intended_s` is when the request was due; None for now. With `on_receipt` the request waits
+        for all replicas, and reports what each did.
+        """
+        asked = self.history.invoke(
+            self,
+            Action.GET,
+            mode,
+            workload=workload,
+            bucket=bucket,
+            key=key,
+            node=node,
+            intended_s=intended_s,
+            note=note,
+        )
+        door = self._bucket(node, mode, bucket, on_receipt)
+        if mode.conflicts.is_datatype:
+            return await self._merged(asked, door, mode)
+        options = _read_options(mode)
+        options["session"] = self._session(mode, bucket)
+        return await self._shown(asked, door.get(key, **options))
+
+    async def add(
+        self,
+        mode: ConsistencyMode,
+        workload: str,
+        bucket: str,
+        key: str,
+        node: str,
+        *,
+        intended_s: float | None = None,
+        by: int = 1,
+        ttl_s: float | None = None,
+        note: str = "",
+    ) -> Reply:
+        """Add to a counter, or a new member to a set; the history has it as a PUT.
+
+        An increment with `ttl_s` needs a primary, and shows the sum.
+        """
+        name = f"{self.name}:{self.history.next_number(self.name)}"
+        asked = self.history.invoke(
+            self,
+            Action.PUT,
+            mode,
+            workload=workload,
+            bucket=bucket,
+            key=key,
+            node=node,
+            intended_s=intended_s,
+            written=name,
+            note=note,
+        )
+        door = self._bucket(node, mode, bucket)
+        how = cast("UpdateOptions", _write_options(mode))
+        if mode.conflicts is Conflicts.SET:
+            return await self._done(asked, door.set(key).add(name, **how))
+        if ttl_s is None:
+            return await self._done(asked, door.counter(key).increment(by, **how))
+        how |= UpdateOptions(ttl_s=ttl_s, r=mode.r, pw=mode.pw or 1)
+        try:
+            shown = (str(await door.counter(key).increment(by, **how)),)
+        except DynamoError as error:
+            return self._failed(asked, error)
+        self.history.end(asked, Outcome.OK, status=200, shown=shown)
+        return Reply(index=asked.index, outcome=Outcome.OK, shown=shown)
+
+    async def put(
+        self,
+        mode: ConsistencyMode,
+        workload: str,
+        bucket: str,
+        key: str,
+        node: str,
+        *,
+        based_on: Reply | None = None,
+        payload: str = "",
+        filler_bytes: int = 0,
+        if_none_match: bool = False,
+        returning: bool = False,
+        ttl_s: float | None = None,
+        indexed: bool = False,
+        intended_s: float | None = None,
+        note: str = "",
+        on_receipt: OnReceipt | None = None,
+    ) -> Reply:
+        """Write a value that names itself, in place of what `based_on` showed.
+
+        `based_on` is the reply whose context is sent along; without one, or if it has no context,
+        the write is blind. `payload` is what the value is about, `filler_bytes` how much longer it
+        is than its name. With `if_none_match` the write fails if the key has a value. `returning`
+        asks to be shown what is there after it, with a context for the next write. With `ttl_s`
+        the value expires. Queries find it if it is `indexed`. The rest is as for `get`.
+        """
+        written = TaggedValue(
+            key=key,
+            client=self.name,
+            number=self.history.next_number(self.name),
+            payload=payload,
+            filler_bytes=filler_bytes,
+        )
+        asked = self.history.invoke(
+            self,
+            Action.PUT,
+            mode,
+            workload=workload,
+            bucket=bucket,
+            key=key,
+            node=node,
+            intended_s=intended_s,
+            written=str(written),
+            based_on=_index(based_on),
+            note=note,
+        )
+        value = Value(
+            body=written.body,
+            content_type=written.content_type,
+            meta=written.meta,
+            indexes=(_ENTRY,) if indexed else (),
+        )
+        context = _context(based_on)
+        door = self._bucket(node, mode, bucket, on_receipt)
+        options = _write_options(mode)
+        options["ttl_s"], options["session"] = ttl_s, self._session(mode, bucket)
+        if returning:
+            shows = door.put_returning(
+                key, value, context=context, if_none_match=if_none_match, **options
+            )
+            return await self._shown(asked, shows)
+        stores = door.put(key, value, context=context, if_none_match=if_none_match, **options)
+        return await self._done(asked, stores)
+
+    async def delete(
+        self,
+        mode: ConsistencyMode,
+        workload: str,
+        bucket: str,
+        key: str,
+        node: str,
+        *,
+        based_on: Reply,
+        intended_s: float | None = None,
+        note: str = "",
+    ) -> Reply:
+        """Delete what `based_on` showed.
+
+        A context is required. Without one, the history could not tell which values were deleted.
+
+        Raises:
+            BadRequest: `based_on` gave no context; there was nothing to delete.
+        """
+        if based_on.context is None:
+            raise BadRequest(f"nothing of {key} was shown that could be deleted")
+        asked = self.history.invoke(
+            self,
+            Action.DELETE,
+            mode,
+            workload=workload,
+            bucket=bucket,
+            key=key,
+            node=node,
+            intended_s=intended_s,
+            written=f"{key} deleted by {self.name}, {self.history.next_number(self.name)}",
+            based_on=based_on.index,
+            note=note,
+        )
+        work = self._bucket(node, mode, bucket).delete(
+            key,
+            context=based_on.context,
+            r=mode.r,
+            pr=mode.pr or None,
+            w=mode.w,
+            dw=mode.w,
+            pw=mode.pw or None,
+            sloppy_quorum=mode.sloppy,
+            session=self._session(mode, bucket),
+        )
+        return await self._done(asked, work)
+
+    async def touch(
+        self,
+        mode: ConsistencyMode,
+        workload: str,
+        bucket: str,
+        key: str,
+        node: str,
+        *,
+        ttl_s: float,
+    ) -> Reply:
+        """Let a value expire `ttl_s` from now. It is recorded with status 404 if there is none."""
+        asked = self.history.invoke(
+            self,
+            Action.GET,
+            mode,
+            workload=workload,
+            bucket=bucket,
+            key=key,
+            node=node,
+            intended_s=None,
+            note=TOUCH,
+        )
+        how = cast("UpdateOptions", {**_read_options(mode), **_write_options(mode), "ttl_s": ttl_s})
+        try:
+            is_there = await self._bucket(node, mode, bucket).touch(key, **how)
+        except DynamoError as error:
+            return self._failed(asked, error)
+        self.history.end(asked, Outcome.OK, status=204 if is_there else 404)
+        return Reply(index=asked.index, outcome=Outcome.OK)
+
+    async def list_keys(
+        self, mode: ConsistencyMode, bucket: str, node: str, *, query: bool = False
+    ) -> None:
+        """List a bucket, or `query` its indexed keys. A list that fails is not recorded."""
+        door, clock_s = self._bucket(node, mode, bucket), self.history.clock_s
+        invoked_s = clock_s()
+        with suppress(DynamoError):
+            listing = partial(door.query, *_ENTRY) if query else door.list_keys
+            keys = tuple([key async for key in listing(timeout_s=self.timeout_s)])
+            self.history.lists.append(
+                KeyList(
+                    node=node,
+                    bucket=bucket,
+                    invoked_s=invoked_s,
+                    returned_s=clock_s(),
+                    keys=keys,
+                    is_query=query,
+                )
+            )
+
+    def _session(self, mode: ConsistencyMode, bucket: str) -> Session | None:
+        """Each lane has one for each bucket, if the mode has tokens."""
+        return self._sessions[self.name, bucket] if mode.token else None
+
+    def _bucket(
+        self, node: str, mode: ConsistencyMode, bucket: str, on_receipt: OnReceipt | None = None
+    ) -> BucketClient:
+        if on_receipt is not None:
+            return self._clients[node].bucket(
+                bucket, bucket_type=mode.bucket_type, on_receipt=on_receipt
+            )
+        which = (node, mode.bucket_type, bucket)
+        if which not in self._buckets:
+            client = self._clients[node]
+            self._buckets[which] = client.bucket(bucket, bucket_type=mode.bucket_type)
+        return self._buckets[which]
+
+    async def _shown(self, asked: Operation, work: Awaitable[Found]) -> Reply:
+        """The reply to a request that shows what is there."""
+        try:
+            found = await work
+        except DynamoError as error:
+            return self._failed(asked, error)
+        shown = tuple(text_of(one.body, one.content_type, one.meta) for one in found.values)
+        # A context without a value, or beside a tombstone, covers a delete.
+        is_deleted = found.context is not None and (
+            not shown or len(found.siblings) > len(found.values)
+        )
+        self.history.end(
+            asked, Outcome.OK, status=_status_of(found), shown=shown, shown_deleted=is_deleted
+        )
+        return Reply(index=asked.index, outcome=Outcome.OK, shown=shown, context=found.context)
+
+    async def _merged(self, asked: Operation, door: BucketClient, mode: ConsistencyMode) -> Reply:
+        """The reply to a read of a data type: the number of a counter, or the members of a set."""
+        key = door.counter if mode.conflicts is Conflicts.COUNTER else door.set
+        try:
+            found = await key(asked.key).get(**_read_options(mode))
+        except DynamoError as error:
+            return self._failed(asked, error)
+        value = found.value
+        shown = (str(value),) if isinstance(value, int) else tuple(sorted(value))
+        self.history.end(asked, Outcome.OK, status=200 if found.exists else 404, shown=shown)
+        return Reply(index=asked.index, outcome=Outcome.OK, shown=shown)
+
+    async def _done(self, asked: Operation, work: Awaitable[object]) -> Reply:
+        """The reply to a request that shows nothing."""
+        try:
+            await work
+        except DynamoError as error:
+            return self._failed(asked, error)
+        self.history.end(asked, Outcome.OK, status=204)
+        return Reply(index=asked.index, outcome=Outcome.OK)
+
+    def _failed(self, asked: Operation, error: DynamoError) -> Reply:
+        if isinstance(error, BadRequest) and not isinstance(error, Refused):
+            raise error  # the client refused to send it: a bug in the lab
+        outcome = Outcome.FAIL if error.definite else Outcome.INFO
+        status = _status(error)
+        self.history.end(
+            asked,
+            outcome,
+            status=status,
+            error=" ".join(str(error).split())[:_ERROR_CHARACTERS_MAX] or type(error).__name__,
+            acks=_acks(error) if asked.is_write and status is not None else None,
+        )
+        return Reply(index=asked.index, outcome=outcome)
+
+
+def _read_options(mode: ConsistencyMode) -> ReadOptions:
+    return {"r": mode.r, "pr": mode.pr or None, "sloppy_quorum": mode.sloppy}
+
+
+def _write_options(mode: ConsistencyMode) -> PutOptions:
+    # Without `dw`, the bucket's default applies, which is a quorum even if `w` is smaller.
+    return {"w": mode.w, "dw": mode.w, "pw": mode.pw or None, "sloppy_quorum": mode.sloppy}
+
+
+def _context(reply: Reply | None) -> Context | None:
+    return None if reply is None else reply.context
+
+
+def _index(reply: Reply | None) -> int | None:
+    return None if reply is None or reply.context is None else reply.index
+
+
+def _status_of(found: Found) -> int:
+    if not found.siblings:
+        return 404
+    return 200 if len(found.siblings) == 1 else 300
+
+
+def _status(error: DynamoError) -> int | None:
+    """The status that an error came with; None if no answer came."""
+    if isinstance(error, Refused | Unavailable):
+        return error.status
+    # A deadline that the node reports has the node's words, one that passed here has the client's.
+    if isinstance(error, DeadlineExceeded):
+        return 503 if str(error) == str(DeadlineExceeded()) else None
+    if isinstance(error, OutOfSpace):
+        return 507
+    return 503 if isinstance(error, QuorumError) else None
+
+
+def _acks(error: DynamoError) -> int | None:
+    return error.acks if isinstance(error, RequestError | Unavailable) else None

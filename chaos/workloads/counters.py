@@ -1,0 +1,18 @@
+"""Updates of data types. No client reads, sends a context or resolves a conflict."""
+
+from random import Random
+
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.workloads.clients.lab_client import LabClient
+from chaos.workloads.workload import Workload
+
+
+class Tallies(Workload):
+    """Each step adds 1 to a counter, or a new member to a set, and is tried no second time."""
+
+    def __init__(self, mode: ConsistencyMode, *, keys: int) -> None:
+        super().__init__("tallies", mode, keys=keys)
+
+    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+        key, node = rng.choice(self.keys), client.draw_node(rng)
+        await client.add(self.mode, self.name, self.bucket, key, node, intended_s=intended_s)

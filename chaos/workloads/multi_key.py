@@ -1,0 +1,60 @@
+"""Lists, queries and bulk requests, of keys that are written, deleted and written again."""
+
+import asyncio
+from collections.abc import Mapping
+from itertools import count, islice
+from random import Random
+from typing import Final
+
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.workloads.clients.lab_client import LabClient
+from chaos.workloads.deletes import Deletes
+from chaos.workloads.workload import in_turn
+
+LISTED: Final = ConsistencyMode(r=2, w=2, sloppy=False)
+"""The mode whose R the lists have (`modes.BUCKET_TYPES`)."""
+
+_LIST_FRACTION: Final = 0.2
+_BATCH_KEYS: Final = 5
+
+
+class Lists(Deletes):
+    """One step in five lists the bucket, or queries an index of all its keys. Others change it."""
+
+    is_indexed = True
+
+    def __init__(self, mode: ConsistencyMode, *, keys: int, name: str = "lists") -> None:
+        super().__init__(mode, keys=keys, name=name)
+
+    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+        if rng.random() < _LIST_FRACTION:
+            node = client.draw_node(rng)
+            await client.list_keys(self.mode, self.bucket, node, query=rng.random() < 0.5)
+        else:
+            await super().step(client, rng, intended_s)
+
+
+class LongLists(Lists):
+    """All keys are in the first of `partitions` and exist from the start, so lists need pages."""
+
+    def __init__(self, mode: ConsistencyMode, *, keys: int, partitions: int) -> None:
+        super().__init__(mode, keys=0, name="long-lists")
+        names = (f"k{number}" for number in count())
+        first = (k for k in names if self.hash_of(k) < 2**64 // partitions)
+        self.keys = tuple(islice(first, keys))
+
+    async def prepare(self, clients: Mapping[str, LabClient]) -> None:
+        await self._preload(in_turn(self.keys, clients), returning=False)
+
+
+class Batches(Deletes):
+    """A step reads several keys in one request, then writes some and deletes some, in one each."""
+
+    def __init__(self, mode: ConsistencyMode, *, keys: int, name: str = "batches") -> None:
+        super().__init__(mode, keys=keys, name=name)
+
+    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+        async with asyncio.TaskGroup() as group:
+            client = client.in_bulk(self.mode, self.bucket, client.draw_node(rng), group)
+            for key in rng.sample(self.keys, _BATCH_KEYS):
+                group.create_task(self._change(client, key, rng, intended_s))

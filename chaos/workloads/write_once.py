@@ -1,0 +1,69 @@
+"""Keys that are written once. No later write heals a loss, or hides which clock dated a value."""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from random import Random
+
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.workloads.clients.lab_client import LabClient
+from chaos.workloads.workload import Workload, in_turn
+
+
+class Once(Workload):
+    """A step writes the next keys, through one node. When none is left, it reads one.
+
+    Attributes:
+        acknowledged: the keys whose write was, in that order.
+    """
+
+    def __init__(
+        self,
+        mode: ConsistencyMode,
+        *,
+        keys: int,
+        preloaded: int = 0,
+        burst: int = 1,
+        filler_bytes: int = 0,
+        name: str = "once",
+    ) -> None:
+        """`preloaded` keys are written before the load, and `burst` in each step, in bulk."""
+        super().__init__(name, mode, keys=keys)
+        self.acknowledged: list[str] = []
+        self._preloaded = self.keys[:preloaded]
+        self._left = dict.fromkeys(self.keys[preloaded:])
+        self._burst = burst
+        self._filler_bytes = filler_bytes
+
+    async def prepare(self, clients: Mapping[str, LabClient]) -> None:
+        self.acknowledged += await self._preload(in_turn(self._preloaded, clients))
+
+    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+        if self._left:
+            node = client.draw_node(rng)
+            async with asyncio.TaskGroup() as group:
+                if self._burst > 1:
+                    client = client.in_bulk(self.mode, self.bucket, node, group)
+                await self.write(client, node, self._left, self._burst, intended_s)
+        else:
+            await self._get(client, rng.choice(self.keys), rng, intended_s)
+
+    async def write(
+        self,
+        client: LabClient,
+        node: str,
+        keys: Iterable[str],
+        writes_max: int,
+        intended_s: float | None = None,
+    ) -> None:
+        """Have a node write some of these keys, of those that nobody wrote yet."""
+
+        async def put(key: str) -> None:
+            where = (self.mode, self.name, self.bucket, key, node)
+            reply = await client.put(*where, filler_bytes=self._filler_bytes, intended_s=intended_s)
+            if reply.is_ok:
+                self.acknowledged.append(key)
+
+        chosen = [key for key in keys if key in self._left][:writes_max]
+        for key in chosen:
+            del self._left[key]
+        await asyncio.gather(*map(put, chosen))
