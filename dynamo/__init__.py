@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from dynamo.client.codecs import JSON, TEXT, Codec
     from dynamo.client.datatypes.keys import Fetched
     from dynamo.client.datatypes.operations import Increment, Members
-    from dynamo.client.errors import BulkError, Conflict, Denied, RateLimited
+    from dynamo.client.errors import BulkError, ConditionFailed, Conflict, Denied, RateLimited
     from dynamo.client.mistakes import StandInWarning, UsageWarning
     from dynamo.client.sessions import Session
     from dynamo.client.sync_client import SyncClient
@@ -29,6 +29,7 @@ __all__ = [
     "BulkError",
     "Client",
     "Codec",
+    "ConditionFailed",
     "Conflict",
     "Context",
     "Denied",
@@ -52,6 +53,7 @@ _DEFINED_IN = {
     "BulkError": "dynamo.client.errors",
     "Client": "dynamo.client.client",
     "Codec": "dynamo.client.codecs",
+    "ConditionFailed": "dynamo.client.errors",
     "Conflict": "dynamo.client.errors",
     "Context": "dynamo.client.values",
     "Denied": "dynamo.client.errors",

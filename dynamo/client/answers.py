@@ -14,6 +14,7 @@ from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.errors import (
     BadAnswer,
     ClientError,
+    ConditionFailed,
     Denied,
     RateLimited,
     Refused,
@@ -108,6 +109,7 @@ def parse_found(
             siblings=tuple(read_value(*part) for part in parts),
             ttls_s=tuple(read_ttl_s(headers) for headers, _ in parts),
             context=read_context(answer.headers),
+            etag=answer.headers.get("etag", "").strip('"') or None,
             reached_primary=reached_primary(answer),
             resolve=resolve,
             codec=codec,
@@ -176,6 +178,8 @@ def expect_status(answer: Answer, *statuses: int, read: bool) -> None:
         raise Refused(404, f"{_body_text(answer)}; {_UNKNOWN_TYPE_REMEDY}")
     if answer.status in _REMEDIES:
         raise Denied(answer.status, f"{_body_text(answer).rstrip('.')}; {_REMEDIES[answer.status]}")
+    if answer.status == 412:
+        raise ConditionFailed
     if answer.status == 429:
         wait = answer.headers.get("retry-after", "")
         raise RateLimited(_body_text(answer), float(wait) if _COUNT.fullmatch(wait) else 1.0)

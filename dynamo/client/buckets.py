@@ -1,29 +1,23 @@
-"""The client for one bucket: reads and writes its keys; `whole_bucket.py` has the rest."""
+"""The client for one bucket. `single_keys.py` and `whole_bucket.py` have its plain requests."""
 
 import inspect
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Generic, TypeVar, Unpack
+from functools import partial
+from typing import TypeVar, Unpack
 
-from dynamo.client.answers import (
-    Answer,
-    expect_status,
-    key_existed,
-    parse_found,
-    reached_primary,
-    require_route,
-)
 from dynamo.client.bucket_requests import LISTING_S as LISTING_S
-from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
 from dynamo.client.bulk.reads import read_pages
 from dynamo.client.bulk.writes import Put, delete_many, put_many
-from dynamo.client.codecs import Codec, T, decode_with, encode_with
+from dynamo.client.codecs import T, decode_with, encode_with
+from dynamo.client.conditions import condition_headers
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
-from dynamo.client.headers import TTL, VCLOCK, write_headers
+from dynamo.client.errors import ConditionFailed
+from dynamo.client.headers import TTL
 from dynamo.client.indexes import Indexes, entries_beside, with_indexes
-from dynamo.client.mistakes import UNDELETED, UNREPLACED, warn_of_stand_ins
+from dynamo.client.mistakes import warn_of_stand_ins
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -32,110 +26,22 @@ from dynamo.client.options import (
     check_options,
     select_options,
 )
-from dynamo.client.paths import Name, key_path
-from dynamo.client.requests import ClientRequest
-from dynamo.client.values import Context, Found, Resolver
-from dynamo.client.whole_bucket import WholeBucket
+from dynamo.client.paths import Name
+from dynamo.client.retries import RETRY_S, UpdateRetries
+from dynamo.client.single_keys import SingleKeys
+from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, only_stand_ins
 
 _Key = TypeVar("_Key", bound=Name)
 
-# Asks for all siblings in one answer.
-_ACCEPT = {"accept": "multipart/mixed, */*;q=0.9"}
 
-_IF_ABSENT = {"if-none-match": "*"}
-
-
-class BucketClient(WholeBucket, Generic[T]):
+class BucketClient(SingleKeys[T]):
     """One bucket of a cluster, whose codec reads values as `T`. Created by `Client.bucket`.
 
     The keyword `options` of a request are in dynamo/client/options.py. Every method may raise the
     errors in dynamo/client/errors.py.
     """
-
-    def __init__(
-        self, requests: BucketRequests, codec: Codec[T], resolve: Resolver[T] | None
-    ) -> None:
-        super().__init__(requests)
-        self._codec = codec
-        self._resolve = resolve
-
-    async def get(self, key: Name, **options: Unpack[ReadOptions]) -> Found[T]:
-        """Read `key`. A missing key is not an error, and its result is falsy.
-
-        With `pr=1`, the read fails if no primary answers. Otherwise see `Found.reached_primary`.
-        """
-        full_key = self._requests.key(key)
-        request = ClientRequest(method="GET", path=key_path(full_key), headers=_ACCEPT)
-        answer = await self._requests.ask(full_key, request, options, ReadOptions)
-        return parse_found(answer, read=True, resolve=self._resolve, codec=self._codec)
-
-    async def put(
-        self,
-        key: Name,
-        value: T | Value | bytes,
-        *,
-        content_type: str | None = None,
-        context: Context | None = None,
-        if_none_match: bool = False,
-        indexes: Indexes | None = None,
-        **options: Unpack[PutOptions],
-    ) -> None:
-        """Store `value` and replace everything that `context` covers.
-
-        Without a context, the write is concurrent with existing values. A `Value` is stored as it
-        is, with its own content type. `indexes`, such as `{"user_bin": "ann"}`, are for `query`.
-
-        With `if_none_match`, a key that has a value is left as it is. This is a check before the
-        write and not a lock: two such writes at the same time can both succeed.
-
-        Raises:
-            Refused: with status 412, `if_none_match` was given and the key has a value.
-            QuorumError: also if `if_none_match` was given, only stand-ins say that there is no
-                value, and the bucket keeps no siblings.
-        """
-        written = with_indexes(encode_with(value, self._codec, content_type), indexes)
-        answer = await self._write(key, written, context, if_none_match, options)
-        expect_status(answer, 204, read=False)
-        if not reached_primary(answer):
-            warn_of_stand_ins(UNREPLACED)
-
-    async def put_returning(
-        self,
-        key: Name,
-        value: T | Value | bytes,
-        *,
-        content_type: str | None = None,
-        context: Context | None = None,
-        if_none_match: bool = False,
-        indexes: Indexes | None = None,
-        **options: Unpack[PutOptions],
-    ) -> Found[T]:
-        """Like `put`, but return the state after the write, with the context for the next one."""
-        written = with_indexes(encode_with(value, self._codec, content_type), indexes)
-        answer = await self._write(key, written, context, if_none_match, options, returns=True)
-        return parse_found(answer, read=False, resolve=self._resolve, codec=self._codec)
-
-    async def delete(
-        self, key: Name, *, context: Context | None = None, **options: Unpack[DeleteOptions]
-    ) -> bool:
-        """Delete everything that `context` covers; without a context, all that the server finds.
-
-        Returns:
-            False if there was no value, or the context was read from another key.
-
-        Raises:
-            QuorumError: too few replicas answered; or no primary did, and the stand-ins have no
-                value.
-        """
-        full_key = self._requests.key(key)
-        headers = {} if context is None else {VCLOCK: str(context)}
-        request = ClientRequest(method="DELETE", path=key_path(full_key), headers=headers)
-        answer = await self._requests.ask(full_key, request, options, DeleteOptions)
-        if (was_there := key_existed(answer)) and not reached_primary(answer):
-            warn_of_stand_ins(UNDELETED)
-        return was_there
 
     async def get_many(
         self, keys: Iterable[Name], **options: Unpack[ReadOptions]
@@ -186,22 +92,6 @@ class BucketClient(WholeBucket, Generic[T]):
         """
         return await delete_many(self._requests, keys, options)
 
-    async def touch(self, key: Name, **options: Unpack[UpdateOptions]) -> bool:
-        """Let the value expire `ttl_s` from now; with 0, never. It undoes no delete or write.
-
-        Returns:
-            False if there is no value, or it has expired.
-
-        Raises:
-            QuorumError: as for `delete`.
-        """
-        full_key = self._requests.key(key)
-        request = ClientRequest(
-            method="POST", path=f"{key_path(full_key)}/touch", is_idempotent=True
-        )
-        answer = await self._requests.ask(full_key, request, options, UpdateOptions)
-        return key_existed(require_route(answer, "touch"))
-
     async def update(
         self,
         key: Name,
@@ -209,12 +99,16 @@ class BucketClient(WholeBucket, Generic[T]):
         *,
         keep_ttl: bool | None = None,
         indexes: Indexes | None = None,
+        conditional: bool = False,
+        retry_s: float = RETRY_S,
         **options: Unpack[UpdateOptions],
     ) -> T | None:
         """Read a value, change it, and write it back with the context of the read.
 
-        There is no lock. In a bucket with `allow_mult`, concurrent updates leave siblings, which
-        the resolver merges at the next read. In other buckets all but one of them are lost.
+        In a consistent bucket, or with `conditional`, an update that loses to another write begins
+        again, so `change` may be called several times. At most one of its results is written.
+        Otherwise concurrent updates leave siblings in a bucket with `allow_mult`, which the
+        resolver merges at the next read, and in other buckets all but one of them are lost.
 
         Args:
             key: the key to update.
@@ -227,16 +121,46 @@ class BucketClient(WholeBucket, Generic[T]):
                 A kept expiry moves by the time that the request takes.
             indexes: new terms for these fields. The other entries stay, unless `change` returns a
                 `Value`.
+            conditional: write only if the key is still as it was read, as `put` with `if_match`.
+            retry_s: no new attempt begins after this time.
             **options: for the read and for the write, each.
 
         Returns:
             The written value; None if nothing was written.
 
         Raises:
+            ConditionFailed: other writes won until `retry_s` was over. Nothing was written.
             QuorumError: also if only stand-ins say that there is no value, and the bucket keeps no
                 siblings. The write would hide a value that the primaries may have.
+            DynamoError: if it is not `definite`, the change is applied once or not at all.
         """
         check_options(options, UpdateOptions)
+        retries = UpdateRetries(self._client_parts.connections, retry_s)
+        return await retries.repeat_until_won(
+            partial(
+                self._try_update,
+                key,
+                change,
+                retries,
+                options,
+                keep_ttl=keep_ttl,
+                indexes=indexes,
+                conditional=conditional,
+            )
+        )
+
+    async def _try_update(
+        self,
+        key: Name,
+        change: Callable[[T | None], T | Value | bytes | None],
+        retries: UpdateRetries,
+        options: UpdateOptions,
+        *,
+        keep_ttl: bool | None,
+        indexes: Indexes | None,
+        conditional: bool,
+    ) -> T | ConditionFailed | None:
+        """One attempt of `update`."""
         asked_at_s = time.monotonic()  # before the read, so a slow answer cannot extend the TTL
         seen = await self.get(key, **select_options(options, ReadOptions))
         if await self._could_hide_value(seen, options):
@@ -263,8 +187,11 @@ class BucketClient(WholeBucket, Generic[T]):
                 put["ttl_s"] = 0
             elif (expires_at_s := asked_at_s + seen.ttl_s) <= time.monotonic():
                 return None
-        answer = await self._write(key, value, seen.context, False, put, expires_at_s=expires_at_s)
-        expect_status(answer, 204, read=False)
+        conditions = condition_headers(seen.context, seen if conditional else None)
+        send = partial(self._write, key, value, conditions, put, expires_at_s=expires_at_s)
+        answer = await retries.write_at_most_once(send, self._is_consistent if seen else None)
+        if isinstance(answer, ConditionFailed):
+            return answer
         is_dropped = seen.ttl_s is not None and TTL not in answer.headers
         if is_dropped and keep_ttl is None and options.get("ttl_s") is None:
             self._warn_of_dropped_expiry()
@@ -298,8 +225,13 @@ class BucketClient(WholeBucket, Generic[T]):
             if await self._could_hide_value(seen, options):
                 warn_of_stand_ins("the loaded value is not stored, since the key may have one")
                 return value
-            await self.put(key, value, context=seen.context, **select_options(options, PutOptions))
-            return value
+            try:
+                await self.put(
+                    key, value, context=seen.context, **select_options(options, PutOptions)
+                )
+            except ConditionFailed:  # the bucket is consistent, and another process was first
+                seen = await self.get(key, **select_options(options, ReadOptions))
+            return _newest(seen.siblings) or value
 
         value = _newest((await self.get(key, **select_options(options, ReadOptions))).siblings)
         if value is None:
@@ -330,30 +262,6 @@ class BucketClient(WholeBucket, Generic[T]):
         """Whether a write could hide an existing value, which only stand-ins reported absent."""
         is_unsure = not (seen.exists or seen.reached_primary)
         return is_unsure and not await self._keeps_siblings(options.get("timeout_s"))
-
-    async def _write(
-        self,
-        key: Name,
-        value: Value,
-        context: Context | None,
-        if_none_match: bool,
-        options: PutOptions,
-        *,
-        returns: bool = False,
-        expires_at_s: float | None = None,
-    ) -> Answer:
-        full_key = self._requests.key(key)
-        request = ClientRequest(
-            method="PUT",
-            path=key_path(full_key),
-            options=[("returnbody", returns or None)],
-            headers=_ACCEPT | (_IF_ABSENT if if_none_match else {}) | write_headers(value, context),
-            body=value.body,
-            expires_at_s=expires_at_s,
-        )
-        if context is not None and self._resolve is not None:
-            await self._check_resolver(options.get("timeout_s"))
-        return await self._requests.ask(full_key, request, options, PutOptions)
 
 
 def _newest(siblings: Sequence[Value]) -> Value | None:

@@ -13,8 +13,9 @@
     `-- RequestError          (dynamo/errors.py)
         |-- BadRequest
         |   `-- Refused       the server rejected the request: `status` (definite)
-        |       |-- Denied        the login, a grant or TLS is missing: 401, 403, 426
-        |       `-- RateLimited   too many requests: `retry_after_s`
+        |       |-- ConditionFailed   the key is not as the write expected: 412
+        |       |-- Denied            the login, a grant or TLS is missing: 401, 403, 426
+        |       `-- RateLimited       too many requests: `retry_after_s`
         |-- QuorumError       too few replicas: `needed`, `got`
         |   `-- OutOfSpace    nodes have no free space; no other endpoint is tried
         `-- DeadlineExceeded  the time ran out after `acks` replicas had acknowledged
@@ -165,6 +166,17 @@ class Refused(BadRequest):
     def __init__(self, status: int, text: str) -> None:
         super().__init__(f"{status}: {text}")
         self.status = status
+
+
+class ConditionFailed(Refused):
+    """The key is not as a conditional write, or a write to a consistent bucket, expected."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            412,
+            "the condition does not hold, so nothing was changed: the key has a value or a version"
+            " that the write did not expect. Read it, and write with what the read shows",
+        )
 
 
 class Denied(Refused):

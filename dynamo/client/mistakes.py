@@ -48,8 +48,8 @@ def why_no_siblings(properties: Mapping[str, object]) -> str | None:
 
 
 def warn_of_idle_resolver(bucket: str, properties: Mapping[str, object]) -> None:
-    """Warn if a bucket with these properties never shows its resolver any siblings."""
-    if reason := why_no_siblings(properties):
+    """Warn if a bucket with these properties loses what its resolver was to merge."""
+    if not properties.get("consistent") and (reason := why_no_siblings(properties)):
         warn(
             f"the resolver of the bucket {bucket!r} is never called: the bucket has"
             f" {reason}, so of concurrent updates one"

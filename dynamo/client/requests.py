@@ -56,7 +56,7 @@ class Attempt:
     answer_s: float
 
 
-def checked_timeout_s(timeout_s: float) -> float:
+def checked_timeout_s(timeout_s: float, name: str = "timeout_s") -> float:
     """Check and return a timeout.
 
     Raises:
@@ -67,5 +67,5 @@ def checked_timeout_s(timeout_s: float) -> float:
     except TypeError:  # not a number
         good = False
     if not good:
-        raise BadRequest(f"timeout_s is {timeout_s!r:.80}, but must be a finite positive number")
+        raise BadRequest(f"{name} is {timeout_s!r:.80}, but must be a finite positive number")
     return timeout_s

@@ -60,6 +60,7 @@ class Found(Generic[T]):
         siblings: all siblings as they are stored, tombstones included. Normally one; none if the
             key was never written or only a tombstone is left.
         context: covers exactly these siblings; None if the key was never written.
+        etag: names this version, for `if_match`; None without a value, and in a bulk read.
         reached_primary: False if only stand-ins answered. They have only what was written while the
             primaries were unreachable, so a key that they do not have may exist.
         resolve: merges several values; without it, `value` raises `Conflict`.
@@ -69,6 +70,7 @@ class Found(Generic[T]):
 
     siblings: tuple[Value, ...]
     context: Context | None
+    etag: str | None = field(default=None, compare=False)
     reached_primary: bool = True
     resolve: Resolver[T] | None = field(default=None, compare=False, repr=False)
     codec: Codec[T] = field(default=NO_CODEC, compare=False, repr=False)

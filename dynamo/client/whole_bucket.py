@@ -152,6 +152,13 @@ class WholeBucket:
         except Denied:
             return False
 
+    async def _is_consistent(self) -> bool:
+        """Whether the bucket is consistent; False if its properties cannot be read in time."""
+        try:
+            return (await self.properties(timeout_s=_CHECK_S)).get("consistent") is True
+        except DynamoError:
+            return False
+
     async def _check_resolver(self, timeout_s: float | None) -> None:
         """Warn, once for a client and bucket, if a resolver will never see siblings."""
         bucket, checked = self._requests.bucket, self._client_parts.checked

@@ -1,7 +1,7 @@
 """`dynamo locate`, `get`, `put`, `touch` and `delete`: requests for one key.
 
-They use `dynamo.client`, like any application. Siblings and a missing key have exit statuses of
-their own, so that scripts notice them.
+They use `dynamo.client`, like any application. Siblings, a missing key and a failed condition have
+exit statuses of their own, so that scripts notice them.
 """
 
 import asyncio
@@ -19,6 +19,7 @@ from rich.console import Console
 from dynamo.client.answers import Json
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
+from dynamo.client.errors import ConditionFailed
 from dynamo.client.indexes import Indexes
 from dynamo.client.options import PutOptions
 from dynamo.client.paths import Quorum
@@ -129,6 +130,8 @@ async def get(
         siblings: list[Json] = list(map(_value_json, found.siblings, found.ttls_s))
         context = None if found.context is None else str(found.context)
         shown: dict[str, Json] = {"context": context, "siblings": siblings}
+        if found.etag is not None:
+            shown["etag"] = found.etag
         print_json(shown | {"reached_primary": found.reached_primary})
     elif not found.values:
         click.echo("not found", err=True)
@@ -215,6 +218,8 @@ async def put(
     content_type: str,
     context: str | None,
     w: Quorum | None,
+    if_match: str | None = None,
+    if_absent: bool = False,
     indexes: Indexes | None = None,
     ttl_s: float | None = None,
     ttl_jitter: float | None = None,
@@ -229,9 +234,19 @@ async def put(
     async with target.opened(trace) as bucket:
         options = write_options(w, ttl_s, ttl_jitter)
         options |= PutOptions(pw=target.pw, sloppy_quorum=target.sloppy)
-        await bucket.put(
-            target.key, body, content_type=content_type, context=seen, indexes=indexes, **options
-        )
+        try:
+            await bucket.put(
+                target.key,
+                body,
+                content_type=content_type,
+                context=seen,
+                if_match=if_match,
+                if_none_match=if_absent,
+                indexes=indexes,
+                **options,
+            )
+        except ConditionFailed:
+            return _exit_for_condition(expects_value=not if_absent and bool(if_match or context))
     return Exit.DONE
 
 
@@ -263,6 +278,7 @@ async def delete(
     context: str | None,
     r: Quorum | None,
     w: Quorum | None,
+    if_match: str | None = None,
     trace: Console | None = None,
 ) -> Exit:
     """Delete the key, or only what `context` has seen of it, and print the receipt to `trace`.
@@ -272,19 +288,32 @@ async def delete(
     """
     seen = None if context is None else Context.parse(context)
     async with target.opened(trace) as bucket:
-        was_there = await bucket.delete(
-            target.key,
-            context=seen,
-            r=r,
-            w=w,
-            dw=w,
-            pr=target.pr,
-            pw=target.pw,
-            sloppy_quorum=target.sloppy,
-        )
+        try:
+            was_there = await bucket.delete(
+                target.key,
+                context=seen,
+                if_match=if_match,
+                r=r,
+                w=w,
+                dw=w,
+                pr=target.pr,
+                pw=target.pw,
+                sloppy_quorum=target.sloppy,
+            )
+        except ConditionFailed:
+            return _exit_for_condition(expects_value=True)
     return _exit_for(
         was_there=was_there, otherwise="nothing was deleted" if context else "not found"
     )
+
+
+def _exit_for_condition(*, expects_value: bool) -> Exit:
+    cause = "is missing or has another version" if expects_value else "has a value already"
+    click.echo(
+        f"nothing was changed: the key {cause}; `dynamo get --json` shows its ETag for --if-match",
+        err=True,
+    )
+    return Exit.CONDITION_FAILED
 
 
 def _exit_for(*, was_there: bool, otherwise: str = "not found") -> Exit:

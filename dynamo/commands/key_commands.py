@@ -50,6 +50,7 @@ def get(
     epilog=examples(
         "dynamo put fruit apple red",
         "dynamo put sessions s1 alice --ttl 30m --index user_bin=alice",
+        "dynamo put users ann ann@example.org --if-absent",
         "dynamo put pictures apple --file apple.png",
         "echo red | dynamo put fruit apple -",
     )
@@ -66,6 +67,8 @@ def get(
 @options.ttl
 @options.ttl_jitter
 @options.context
+@options.if_match
+@click.option("--if-absent", is_flag=True, help="Only if the key has no value.")
 @options.w
 @options.pw
 @options.strict
@@ -79,6 +82,8 @@ def put(
     ttl_s: float | None,
     ttl_jitter: float | None,
     context: str | None,
+    if_match: str | None,
+    if_absent: bool,
     w: Quorum | None,
     trace: Console | None,
 ) -> None:
@@ -87,8 +92,13 @@ def put(
     Stores VALUE, standard input (`-`), or a file under KEY in BUCKET.
 
     Without a context, the write is concurrent with existing values. In a bucket that keeps
-    siblings, it becomes another sibling.
+    siblings, it becomes another sibling. In a consistent bucket, a write needs the key's current
+    context or ETag, or else only creates the key.
+
+    The exit status is 7 if a condition does not hold, and then nothing is changed.
     """
+    if if_absent and if_match is not None:
+        raise click.UsageError("give either --if-match or --if-absent")
     if value == "-" and file is None:
         body, guessed = sys.stdin.buffer.read(), None
     elif value is not None and file is None:
@@ -105,6 +115,8 @@ def put(
         ttl_s=ttl_s,
         ttl_jitter=ttl_jitter,
         context=context,
+        if_match=if_match,
+        if_absent=if_absent,
         w=w,
         trace=trace,
     )
@@ -129,6 +141,7 @@ def touch(
 @click.command(epilog=examples("dynamo delete fruit apple"))
 @options.target
 @options.context
+@options.if_match
 @options.r
 @options.w
 @options.pr
@@ -138,6 +151,7 @@ def touch(
 def delete(
     target: KeyTarget,
     context: str | None,
+    if_match: str | None,
     r: Quorum | None,
     w: Quorum | None,
     trace: Console | None,
@@ -147,9 +161,11 @@ def delete(
     Deletes KEY in BUCKET. With a context, deletes only the values that the context covers. Without
     one, the key is read first, from -r replicas; the deletion is written to -w replicas.
 
-    The exit status is 4 if there was no value.
+    The exit status is 4 if there was no value. It is 7 if --if-match, or in a consistent bucket the
+    context, does not name the current value.
     """
-    raise SystemExit(asyncio.run(ask.delete(target, context=context, r=r, w=w, trace=trace)))
+    work = ask.delete(target, context=context, if_match=if_match, r=r, w=w, trace=trace)
+    raise SystemExit(asyncio.run(work))
 
 
 @click.command(epilog=examples("dynamo locate fruit apple"))

@@ -86,6 +86,11 @@ context = click.option(
     metavar="TOKEN",
     help="Context from `dynamo get`; replaces exactly what that showed.",
 )
+if_match = click.option(
+    "--if-match",
+    metavar="ETAG",
+    help="Only if the key still has this ETag, from `dynamo get --json`; `*` for any value.",
+)
 r = click.option(
     "-r",
     callback=_parse_quorum,

@@ -19,6 +19,7 @@ class Exit(IntEnum):
     NOT_FOUND = 4
     UNSETTLED = 5
     BAD = 6
+    CONDITION_FAILED = 7
 
 
 def table_of(*columns: str) -> Table:

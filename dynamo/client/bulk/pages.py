@@ -15,7 +15,14 @@ from msgspec.json import Decoder
 
 from dynamo.client.answers import Answer, expect_status, require_route, server_error
 from dynamo.client.bucket_requests import BucketRequests
-from dynamo.client.errors import BadAnswer, BulkError, RateLimited, Refused, Unreachable
+from dynamo.client.errors import (
+    BadAnswer,
+    BulkError,
+    ConditionFailed,
+    RateLimited,
+    Refused,
+    Unreachable,
+)
 from dynamo.client.mistakes import warn
 from dynamo.client.options import KeyOptions, parameters_of
 from dynamo.client.paths import Name, bucket_path, name_bytes
@@ -222,6 +229,8 @@ def key_bytes(key: Name) -> bytes:
 def error_of(result: BulkResult, *, is_read: bool) -> DynamoError:
     """The error that a single request with this result would raise."""
     said = result.error or ""
+    if result.status == 412:
+        return ConditionFailed()
     if result.status == 429:
         return RateLimited(said, result.retry_after_s or 1.0)
     headers = {"x-dynamo-definite": str(result.definite), "x-dynamo-acks": str(result.acks)}

@@ -10,6 +10,7 @@ import _thread
 import asyncio
 import os
 import sys
+import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future
@@ -102,6 +103,9 @@ class BlockingConnections:
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:
         return future.result(timeout_s)
+
+    async def sleep(self, pause_s: float) -> None:
+        time.sleep(pause_s)  # noqa: ASYNC251 - these connections block their caller
 
     async def _run_without_worker(self, work: Work[_R]) -> _R:
         """Do `work` without the background thread, on connections of its own."""

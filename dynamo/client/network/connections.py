@@ -45,6 +45,9 @@ class Connections(Protocol):
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:
         """The result that another task or thread sets; raises TimeoutError if it is too late."""
 
+    async def sleep(self, pause_s: float) -> None:
+        """Let the caller pause."""
+
 
 @dataclass(slots=True)
 class _LoopTransport:
@@ -87,6 +90,9 @@ class LoopConnections:
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:
         return await asyncio.wait_for(asyncio.wrap_future(future), timeout_s)
+
+    async def sleep(self, pause_s: float) -> None:
+        await asyncio.sleep(pause_s)
 
     def _loop_transport(self) -> _LoopTransport:
         try:

@@ -267,3 +267,32 @@ async def test_the_time_left_is_shown_apart_from_the_value(node, ttl_s, said):
     assert (done.stdout, done.stderr) == ("red", f"expires in {said}\n")
     (sibling,) = json.loads((await run(node, "get", "b", "k", "--json")).stdout)["siblings"]
     assert sibling["ttl_s"] == float(ttl_s)
+
+
+@pytest.mark.parametrize(
+    ("words", "header", "sent"),
+    [
+        (["put", "b", "k", "v", "--if-absent"], "if-none-match", "*"),
+        (["put", "b", "k", "v", "--if-match", "a1"], "if-match", '"a1"'),
+        (["delete", "b", "k", "--if-match", "a1"], "if-match", '"a1"'),
+        (["delete", "b", "k", "--context", CONTEXT], "x-riak-vclock", CONTEXT),
+    ],
+)
+@pytest.mark.parametrize(("status", "exit_code"), [(204, 0), (412, 7)])
+async def test_a_failed_condition_has_a_status_of_its_own(
+    node, words, header, sent, status, exit_code
+):
+    node.says(f"{words[0].upper()} /buckets/b/keys/k", status=status)
+    result = await run(node, *words)
+    assert (result.exit_code, bool(result.stderr)) == (exit_code, status == 412)
+    assert node.headers[-1][header] == sent
+
+
+async def test_a_put_takes_one_condition(node):
+    result = await run(node, "put", "b", "k", "v", "--if-absent", "--if-match", "a1")
+    assert (result.exit_code, node.asked) == (2, [])
+
+
+async def test_json_shows_the_etag_for_a_condition(node):
+    node.says(VALUE, body=b"red", headers={**SHOWN, "ETag": '"a1"'})
+    assert json.loads((await run(node, "get", "b", "k", "--json")).stdout)["etag"] == "a1"

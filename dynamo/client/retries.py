@@ -1,0 +1,109 @@
+"""The retries of one `update`, which never apply its change twice.
+
+A write whose condition has failed had no effect, so the update may read and change the key again.
+A write whose outcome is unknown may take effect at any later time, so the update must not. But in a
+consistent bucket the *same* write may be sent again: both name the version that was read, and only
+one write can replace a version. If the second succeeds, the first never will. If the second fails,
+it may have met the first, and the outcome stays unknown.
+
+A write that creates its key is not sent again, since a delete between the two would let both hold.
+"""
+
+import random
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from dynamo.client.answers import Answer, expect_status
+from dynamo.client.errors import ConditionFailed
+from dynamo.client.network.connections import Connections
+from dynamo.client.requests import checked_timeout_s
+from dynamo.core.backoff import next_pause_s
+from dynamo.errors import DynamoError
+
+RETRY_S: Final = 30.0
+"""For how long an update begins new attempts by default."""
+
+_PAUSE_S_MIN: Final = 0.01
+_PAUSE_S_MAX: Final = 0.5
+
+_OUTCOME_UNKNOWN: Final = (
+    "The outcome of the update is unknown: its change is applied once or not at all."
+    " Read the key before you update it again."
+)
+
+_R = TypeVar("_R")
+
+
+class UpdateRetries:
+    """The backoff and the deadline of one update."""
+
+    def __init__(self, connections: Connections, retry_s: float) -> None:
+        """Start the clock.
+
+        Raises:
+            BadRequest: `retry_s` is not a finite positive number.
+        """
+        self._sleep = connections.sleep
+        self._retry_s = retry_s
+        self._deadline_s = time.monotonic() + checked_timeout_s(retry_s, "retry_s")
+        self._pause_s = 0.0
+
+    async def repeat_until_won(self, attempt: Callable[[], Awaitable[_R | ConditionFailed]]) -> _R:
+        """The result of the first attempt that has not lost to another write.
+
+        An attempt returns its loss. One that it raises is from the application's own function.
+
+        Raises:
+            ConditionFailed: all attempts until the deadline have lost.
+        """
+        while isinstance(result := await attempt(), ConditionFailed):
+            if not await self._pause():
+                result.add_note(
+                    f"Other writes of the key won for {self._retry_s:g} s, and the update changed"
+                    " nothing. Try again, or give a larger retry_s."
+                )
+                raise result
+        return result
+
+    async def write_at_most_once(
+        self,
+        send: Callable[[], Awaitable[Answer]],
+        may_resend: Callable[[], Awaitable[bool]] | None,
+    ) -> Answer | ConditionFailed:
+        """The answer to a write that is stored, or the loss of one that certainly had no effect.
+
+        Raises:
+            DynamoError: the write failed otherwise. Unless `definite`, it may take effect.
+        """
+        try:
+            expect_status(answer := await send(), 204, read=False)
+        except ConditionFailed as lost:
+            return lost
+        except DynamoError as error:
+            if error.definite:
+                raise
+            if may_resend and await may_resend() and (stored := await self._resend(send)):
+                return stored
+            error.add_note(_OUTCOME_UNKNOWN)
+            raise
+        return answer
+
+    async def _resend(self, send: Callable[[], Awaitable[Answer]]) -> Answer | None:
+        """The answer if the write succeeds now. No failure tells what became of the first one."""
+        while await self._pause():
+            try:
+                answer = await send()
+            except DynamoError:
+                continue
+            return answer if answer.status == 204 else None
+        return None
+
+    async def _pause(self) -> bool:
+        """Wait for a random time, so that rivals spread out. False if the deadline comes first."""
+        self._pause_s = next_pause_s(self._pause_s, _PAUSE_S_MIN, _PAUSE_S_MAX)
+        pause_s = random.uniform(0, self._pause_s)
+        if time.monotonic() + pause_s >= self._deadline_s:
+            return False
+        await self._sleep(pause_s)
+        return True
