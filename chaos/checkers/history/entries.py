@@ -10,6 +10,7 @@ import json
 import re
 import zlib
 from collections.abc import Iterator
+from decimal import Decimal
 from typing import Final, NamedTuple
 
 from chaos.errors import RecordingError
@@ -29,6 +30,18 @@ class Entry(NamedTuple):
     fields: dict[str, object]
 
 
+def _parse_number(text: str) -> int | float:
+    """A whole number exactly, however it is spelt (`12.0`, `1.2e1`); others as 64-bit floats."""
+    nearest = float(text)
+    if not nearest:
+        return 0
+    is_whole = nearest.is_integer() and (exact := Decimal(text)) == int(exact)
+    return int(exact) if is_whole else nearest
+
+
+DECODER: Final = json.JSONDecoder(parse_float=_parse_number)
+
+
 def entries(content: bytes) -> Iterator[Entry]:
     """The objects in a file.
 
@@ -36,7 +49,6 @@ def entries(content: bytes) -> Iterator[Entry]:
         RecordingError: the file is too large, or something in it is no JSON object.
     """
     text = _text(content)
-    decoder = json.JSONDecoder()
     line, in_line, counted_to = 1, 0, 0
     at = _end_of_gap(text, 0)
     while at < len(text):
@@ -46,7 +58,7 @@ def entries(content: bytes) -> Iterator[Entry]:
         if text[at] != "{":
             raise RecordingError(f"{place}: needed a JSON object, got {_shown(text, at)}")
         try:
-            fields, end = decoder.raw_decode(text, at)
+            fields, end = DECODER.raw_decode(text, at)
         except json.JSONDecodeError as error:
             raise RecordingError(
                 f"{place}: needed a whole JSON object, got {_shown(text, at)}:"

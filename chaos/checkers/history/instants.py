@@ -2,7 +2,6 @@
 
 import calendar
 import enum
-import math
 import re
 from typing import Final, NamedTuple
 
@@ -10,8 +9,8 @@ _SECONDS_MAX: Final = 1e11
 """Seconds since 1970 reach this in the year 5138; what is above is milliseconds or less."""
 
 _ISO_8601: Final = re.compile(
-    r"(\d{4})-(\d\d)-(\d\d)[T ]([01]\d|2[0-3]):([0-5]\d):([0-5]\d|60)(?:[.,](\d+))?"
-    r" ?(?:(Z)|([+-])(\d\d):?(\d\d))?",
+    r"(\d{4})-?(\d\d)-?(\d\d)[T ](\d\d):?([0-5]\d)(?::?([0-5]\d|60)(?:[.,](\d+))?)?"
+    r" ?(?:(Z)|([-+\N{MINUS SIGN}])(\d\d)(?::?(\d\d))?)?",
     re.IGNORECASE,
 )
 
@@ -48,12 +47,14 @@ def instant(value: object) -> Instant | None:
 
 def _date(found: re.Match[str]) -> Instant | None:
     """Parsed by hand: checkers may not import `datetime`, which can read the clock."""
-    year, month, day, hour, minute, second = (int(part) for part in found.groups()[:6])
+    year, month, day, hour, minute, second = (int(part or 0) for part in found.groups()[:6])
     fraction, utc, sign, hours, minutes = found.groups()[6:]
     if not (year and 1 <= month <= 12 and 1 <= day <= calendar.monthrange(year, month)[1]):
         return None
-    at_s = calendar.timegm((year, month, day, hour, minute, second)) + float(f"0.{fraction or 0}")
-    if sign:
-        ahead_s = 60 * (60 * int(hours) + int(minutes))
-        at_s -= math.copysign(ahead_s, -1 if sign == "-" else 1)
+    fraction_s = float(f"0.{fraction or 0}")
+    if (hour, minute, second, fraction_s) > (24, 0, 0, 0):
+        return None
+    ahead_s = 60 * (60 * int(hours or 0) + int(minutes or 0)) * (1 if sign == "+" else -1)
+    # The fraction comes last, so that it is rounded alike in every time zone.
+    at_s = calendar.timegm((year, month, day, hour, minute, second)) - ahead_s + fraction_s
     return Instant(at_s, Clock.WORLD if utc or sign else Clock.LOCAL)

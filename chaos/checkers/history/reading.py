@@ -8,7 +8,7 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import islice, pairwise
 from operator import attrgetter
 from typing import Final, TypeVar
 
@@ -16,6 +16,7 @@ import msgspec
 
 from chaos.checkers.history.entries import Entry, entries
 from chaos.checkers.history.instants import Clock, instant
+from chaos.checkers.history.spellings import Spellings
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.errors import RecordingError
@@ -74,7 +75,7 @@ def read_history(content: bytes) -> History:
     Raises:
         RecordingError: it is none; the text says where, what was needed and what was found.
     """
-    reader = _Reader()
+    reader = _Reader(Spellings(islice(entries(content), OPERATIONS_MAX)))
     for entry in entries(content):
         reader.add(entry)
     return reader.history()
@@ -90,6 +91,7 @@ class _Reader:
         clock: what the first time counts from, and where it was found.
     """
 
+    spellings: Spellings
     operations: list[Operation] = field(default_factory=list)
     places: list[str] = field(default_factory=list)
     contexts: list[Operation] = field(default_factory=list)
@@ -110,7 +112,7 @@ class _Reader:
 
     def add(self, entry: Entry) -> None:
         self._note_id(entry)
-        client, key = _text(entry, "client"), _text(entry, "key")
+        client, key = self._text(entry, "client"), self._text(entry, "key")
         action, outcome = _word(entry, "op", _ACTIONS), _word(entry, "result", _OUTCOMES)
         self.of_keys[key] += 1
         if len(self.operations) == OPERATIONS_MAX:
@@ -142,7 +144,7 @@ class _Reader:
             invoked_s=from_s,
             returned_s=until_s,
             outcome=outcome,
-            written=_written(entry, action, index),
+            written=self._written(entry, action, index),
             shown=self._shown(entry) if (action, outcome) == (Action.GET, Outcome.OK) else None,
         )
         self.operations.append(self._based(entry, operation))
@@ -151,10 +153,24 @@ class _Reader:
     def _note_id(self, entry: Entry) -> None:
         if entry.fields.get("id") is None:
             return
-        name = _text(entry, "id")
+        name = self._text(entry, "id")
         if name in self.ids:
             raise _refused(entry, 'an "id" of its own', f"{name!r}, as in {self.ids[name]}")
         self.ids[name] = entry.place
+
+    def _text(self, entry: Entry, name: str) -> str:
+        return self.spellings.normalize(name, _given(entry, name))
+
+    def _texts(self, entry: Entry, name: str) -> tuple[str, ...]:
+        values = _given(entry, name)
+        if not isinstance(values, list) or None in values:
+            raise _refused(entry, f'"{name}" to be a list of values', _json(values))
+        return tuple(dict.fromkeys(self.spellings.normalize("value", one) for one in values))
+
+    def _written(self, entry: Entry, action: Action, index: int) -> str | None:
+        if action is Action.PUT:
+            return self._text(entry, "value")
+        return f"\0deletion {index}" if action is Action.DELETE else None
 
     def _time(self, entry: Entry, name: str) -> float:
         value = _given(entry, name)
@@ -171,10 +187,10 @@ class _Reader:
     def _shown(self, entry: Entry) -> tuple[str, ...]:
         if "values" in entry.fields:
             self.keeps_siblings = True
-            return _texts(entry, "values")
+            return self._texts(entry, "values")
         if "value" not in entry.fields:
             raise _refused(entry, '"value" (null: nothing was there) or "values"', "neither")
-        return () if entry.fields["value"] is None else (_text(entry, "value"),)
+        return () if entry.fields["value"] is None else (self._text(entry, "value"),)
 
     def _based(self, entry: Entry, operation: Operation) -> Operation:
         """Base a write that has `saw` on an artificial read of these values."""
@@ -188,7 +204,7 @@ class _Reader:
             outcome=Outcome.OK,
             returned_s=operation.invoked_s,
             written=None,
-            shown=_texts(entry, "saw"),
+            shown=self._texts(entry, "saw"),
         )
         self.contexts.append(context)
         return msgspec.structs.replace(operation, based_on=context.index)
@@ -221,30 +237,6 @@ def _word(entry: Entry, name: str, words: Mapping[str, _T]) -> _T:
     if found is None:
         raise _refused(entry, f'"{name}" to be one of {", ".join(words)}', _json(value))
     return found
-
-
-def _text(entry: Entry, name: str) -> str:
-    return _as_text(_given(entry, name))
-
-
-def _texts(entry: Entry, name: str) -> tuple[str, ...]:
-    values = _given(entry, name)
-    if not isinstance(values, list) or None in values:
-        raise _refused(entry, f'"{name}" to be a list of values', _json(values))
-    return tuple(dict.fromkeys(map(_as_text, values)))
-
-
-def _as_text(value: object) -> str:
-    """Any JSON as text. Stores that know only text give 7 back as "7", so these are the same."""
-    if isinstance(value, str):
-        return value
-    return json.dumps(value, ensure_ascii=False, sort_keys=True)
-
-
-def _written(entry: Entry, action: Action, index: int) -> str | None:
-    if action is Action.PUT:
-        return _text(entry, "value")
-    return f"\0deletion {index}" if action is Action.DELETE else None
 
 
 # ---- times

@@ -1,0 +1,39 @@
+"""One text for all spellings of a client, key, id or value in a history file.
+
+Stores that know only text give 7 back as "7". So a text stands for the number, list or object that
+it spells, if the file has that in the same field. Other texts stay apart, such as "1.1" and "1.10".
+"""
+
+import json
+from collections.abc import Iterable
+from contextlib import suppress
+
+from chaos.checkers.history.entries import DECODER, Entry
+
+
+class Spellings:
+    """Knows what a file has besides texts. The items of `values` and `saw` count as `value`."""
+
+    def __init__(self, entries: Iterable[Entry]) -> None:
+        self._typed = {name: set[str]() for name in ("client", "key", "id", "value")}
+        for _, fields in entries:
+            found = [(name, fields.get(name)) for name in self._typed]
+            for items in (fields.get("values"), fields.get("saw")):
+                found += [("value", item) for item in items] if isinstance(items, list) else []
+            for name, value in found:
+                if not isinstance(value, str | None):
+                    self._typed[name].add(_encode(value))
+
+    def normalize(self, field: str, value: object) -> str:
+        """The text that stands for a JSON value in this field."""
+        if not isinstance(value, str):
+            return _encode(value)
+        if self._typed[field] and value == value.strip():
+            with suppress(ValueError, RecursionError):
+                if (text := _encode(DECODER.decode(value))) in self._typed[field]:
+                    return text
+        return value
+
+
+def _encode(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False, sort_keys=True)
