@@ -76,6 +76,13 @@ class Shortfall(NamedTuple):
     got: int
 
 
+class MinAcks(Struct, frozen=True):
+    """A quorum that any `count` primaries among `required_nodes` meet; None stands for all."""
+
+    count: int
+    required_nodes: Set[NodeId] | None
+
+
 def first_unmet(
     requirements: Iterable[QuorumRequirement],
     nodes: Set[NodeId],
@@ -148,10 +155,9 @@ def majorities(sets: Sets, w: int = 0, n: int = 1) -> list[QuorumRequirement]:
     ]
 
 
-def min_acks(requirements: Iterable[QuorumRequirement]) -> tuple[int, Set[NodeId] | None] | None:
-    """Reduce the requirements to (count, nodes), for the batched fast path.
+def min_acks(requirements: Iterable[QuorumRequirement]) -> MinAcks | None:
+    """Reduce the requirements to one count, for a batch.
 
-    Any `count` primaries among `nodes` meet them all; `nodes` is None if every primary counts.
     Returns None if distinct machines are required, which only a `Tally` can count.
     """
     count, among = 0, None
@@ -161,7 +167,15 @@ def min_acks(requirements: Iterable[QuorumRequirement]) -> tuple[int, Set[NodeId
         if requirement.among is not None:
             among = requirement.among if among is None else among & requirement.among
         count = max(count, requirement.count)
-    return count, among
+    return MinAcks(count, among)
+
+
+@lru_cache
+def usual_min_acks(quorum: ReadQuorum | WriteQuorum, nodes_share_machines: bool) -> int | None:
+    """How many primaries meet a quorum while their partition does not move; None as `min_acks`."""
+    if nodes_share_machines and quorum.node_confirms > 1:
+        return None
+    return max(requirement.count for requirement in _requirements(quorum))
 
 
 def scaled_quorum(needed: int, nodes: int, n: int) -> int:

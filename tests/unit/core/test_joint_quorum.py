@@ -2,11 +2,12 @@
 
 from itertools import product
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.quorum_requirements import min_acks, requirements_of, scaled_quorum
+from dynamo.core.quorum_requirements import min_acks, requirements_of, scaled_quorum, usual_min_acks
 from dynamo.core.tally import QuorumVerdict, ReadTally, Tally
 
 NODES = "abcdef"
@@ -44,10 +45,22 @@ def test_a_request_is_decided_as_soon_as_both_sets_allow(old, new, needed, order
 @given(THREE, THREE, st.integers(1, 3), st.integers(0, 3), st.permutations(NODES))
 def test_the_fewest_that_a_page_counts_meet_the_tally(old, new, w, pw, order):
     quorum, slots = WriteQuorum(n=3, w=w, pw=pw), [(node, None) for node in old | new]
-    count, among = min_acks(requirements_of(quorum, slots, (old, new), {}))
+    acks = min_acks(requirements_of(quorum, slots, (old, new), {}))
+    count, among = acks.count, acks.required_nodes
     tally = asking(Tally, quorum, old, new)
     tell(tally.succeeded, [node for node in order if node in among][:count])
     assert tally.verdict is QuorumVerdict.MET or len(among) < count
+
+
+@pytest.mark.parametrize("machines", [{}, {"n1": "m1", "n2": "m1"}])
+def test_the_usual_count_of_a_batch_is_that_of_the_requirements(machines):
+    for count, of_primaries, confirms in product(range(4), repeat=3):
+        for quorum in (
+            WriteQuorum(n=3, w=count, pw=of_primaries, node_confirms=confirms),
+            ReadQuorum(n=3, r=count, pr=of_primaries, node_confirms=confirms),
+        ):
+            acks = min_acks(requirements_of(quorum, (), (), machines))
+            assert usual_min_acks(quorum, bool(machines)) == (acks and acks.count)
 
 
 def test_quorums_that_meet_do_so_in_a_set_of_any_size():

@@ -1,7 +1,7 @@
-"""A get, in the order of the Dynamo paper's section 4.5. Any node coordinates it.
+"""The slow path of a get: it asks all N replicas and merges what differs (Dynamo 4.5).
 
-`Reader.get` runs these steps for one key, on the slow path. If R replicas agree, a batch runs them
-for many keys at once, and asks no more replicas than that (`read_batches.py`).
+An ordinary GET, on which R primaries agree, does not come here. It takes the same four steps in
+`read_batches.py`.
 """
 
 import asyncio
@@ -84,8 +84,8 @@ class Reader:
                 request.phase = Reading(read)
             ctx.deadlines.add(read, until_s)
             try:
-                # 3. Wait for R answers, and keep the versions that no other supersedes (4.4). The
-                #    `Read` goes on, and repairs the primaries that are behind (5).
+                # 3. Wait for R answers, and keep the versions that no other supersedes (4.4).
+                # 4. Answer. The `Read` goes on, and repairs the primaries that are behind (5).
                 request.state, request.phase = await read.done, HAS_READ
                 request.primaries = read.primaries()
                 request.holders = request.primaries if read.is_unanimous() else 0

@@ -1,7 +1,8 @@
-"""A put, in the order of the Dynamo paper's section 4: a value replaces what its context covers.
+"""What makes a write a put: its value replaces what its context covers (Dynamo 4.4).
 
-`PutSteps.run` runs the steps for one key, on the slow path. In the usual case a batch runs the same
-steps for many keys at once (`write_batches.py`). A touch and a plain delete are puts too.
+An ordinary PUT takes the paper's four steps in `write_batches.py`, which calls the small methods of
+`PutSteps`. `PutSteps.run` is the slow path: the same steps for one key, if anything is unusual. A
+touch and a plain delete are puts too.
 """
 
 import math
@@ -78,15 +79,14 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         if request.error is not None:  # set by a batch that had only this key request
             request.result()
         if not isinstance(request.phase, Writing):  # otherwise a batch has done steps 2 and 3
-            # 2. The context says which versions the client has seen, and so replaces (4.4).
             put = request.change
             put.context = await self.expand_context(
                 put.key, put.context, request.write, request.deadline_s
             )
-            # 3. Make the new version (`make_state_function`), store it here, and send it to the
-            #    first N reachable nodes of the preference list (4.5).
             request.phase, request.attempt.sends_until_s = ROUTED, math.inf
             await self._writer.wait_for_disk(request)
+            # 2. Give the new version its dot, and store it here (4.4).
+            # 3. Send it to the other nodes of the first N that can be reached (4.5).
             self._writer.store_and_send(request)
         # 4. Answer when W nodes have stored it (4.5). In place of a node that fails, a stand-in
         #    stores it with a hint (4.6, `write.py`).
@@ -140,7 +140,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         request.forwarded = ForwardingPeer(asked.node, message)
         return request
 
-    # -- 2. the context ----------------------------------------------------------------------------
+    # -- 2. the new version, and what it replaces --------------------------------------------------
 
     def admit(self, request: _Put, _route: Route) -> FallbackReason | None:
         if isinstance(request.change.context, ShortContext):
@@ -164,14 +164,14 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         if request.session and put.conflicts is not Conflicts.SIBLINGS:
             put.context = request.session.covering_context(put.key, put.context)
 
-    # -- 3. the new version ------------------------------------------------------------------------
-
     def make_state_function(self, request: _Put) -> MakeState:
         return partial(self._writer.versions.state_after, request.change)
 
     def state_without_local_copy(self, request: _Put, check: Callable[[bytes], None]) -> bytes:
         request.attempt.is_forgotten = request.change.replaces_for_good
         return self._writer.versions.state_without_local_copy(request.change, check)
+
+    # -- 3. sending --------------------------------------------------------------------------------
 
     def next_step(self, request: _Put) -> NextStep:
         return NextStep.SEND if request.attempt.written else NextStep.ANSWER
