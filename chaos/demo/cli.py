@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
@@ -17,7 +18,7 @@ _ANSWER_S_MAX: Final = 240.0  # HTTP timeout; longer than all deadlines of one s
 
 
 class _VerbCommand(click.Command):
-    """A command that sends its name and parameters to the demo, so its function needs no body."""
+    """A command that sends its words to the demo, so its function needs no body."""
 
     def __init__(self, *args: Any, **extra: Any) -> None:  # noqa: ANN401  as click has them
         super().__init__(*args, **extra)
@@ -29,7 +30,7 @@ class _VerbCommand(click.Command):
         host = url.removeprefix("http://")
         try:
             with closing(HTTPConnection(host, timeout=_ANSWER_S_MAX)) as connection:
-                connection.request("POST", "/verbs", json.dumps({"verb": self.name, **ctx.params}))
+                connection.request("POST", "/verbs", json.dumps({"words": [*self._words(ctx)]}))
                 answer = json.load(connection.getresponse())
         except (OSError, HTTPException, ValueError) as error:
             raise LabError(
@@ -38,6 +39,17 @@ class _VerbCommand(click.Command):
         if "error" in answer:
             raise LabError(answer["error"])
         click.echo(answer["said"])
+
+    def _words(self, ctx: click.Context) -> Iterator[str]:
+        yield str(self.name)
+        for param in self.params:
+            value = ctx.params.get(param.name or "")
+            if value is None or value is False:
+                continue
+            if isinstance(param, click.Option):
+                yield param.opts[0]
+            if value is not True:
+                yield from value if isinstance(value, tuple) else [str(value)]
 
 
 class _Verbs(click.Group):

@@ -4,7 +4,7 @@ It runs in the process that supervises the nodes, so the nodes need no route tha
 """
 
 import socket
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -18,7 +18,7 @@ from chaos.clusters.host.ports import HOST, is_free
 from chaos.clusters.proxies.toxiproxy.install import Say
 from chaos.demo.page.routes import add_page
 from chaos.errors import LabError, SettingError
-from chaos.faults.fault import FaultSpec
+from chaos.testing.control.verbs import run_verb
 from dynamo.errors import DynamoError
 from dynamo.net.browser_guard import refusal_reason
 
@@ -35,42 +35,7 @@ class Demo(NamedTuple):
 
 
 class _VerbRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    verb: str
-    sides: tuple[str, ...] = ()
-    source: str = ""
-    target: str = ""
-    nodes: str = ""
-    one_way: bool = False
-    delay_ms: int = 0
-    offset_s: float = 0.0
-
-    def run(self, cluster: ClusterControl) -> Awaitable[str]:
-        match self.verb:
-            case "heal":
-                return cluster.heal(self.source, self.target)
-            case "start":
-                return cluster.start(self.nodes)
-            case "add":
-                return cluster.add()
-            case "leave":
-                return cluster.leave(self.nodes)
-            case "show":
-                return _shown(cluster)
-        groups = self.sides or (self.source or self.nodes, *filter(None, [self.target]))
-        return cluster.make(
-            FaultSpec.of(
-                self.verb,
-                *groups,
-                one_way=self.one_way,
-                delay_ms=self.delay_ms,
-                offset_s=self.offset_s,
-            )
-        )
-
-
-async def _shown(cluster: ClusterControl) -> str:
-    rows = (f"{name:<4}{node.url}  {node.state}" for name, node in cluster.nodes.items())
-    return "\n".join([*rows, await cluster.describe()])
+    words: list[str]
 
 
 @asynccontextmanager
@@ -99,12 +64,12 @@ async def running_demo(
 
 
 def _application(cluster: ClusterControl) -> web.Application:
-    async def run_verb(request: web.Request) -> web.Response:
-        verb = msgspec.json.decode(await request.read(), type=_VerbRequest)
-        return web.json_response({"said": await verb.run(cluster)})
+    async def handle_verb(request: web.Request) -> web.Response:
+        words = msgspec.json.decode(await request.read(), type=_VerbRequest).words
+        return web.json_response({"said": await run_verb(cluster, words)})
 
     app = web.Application(middlewares=[_guard_middleware], client_max_size=_BODY_BYTES_MAX)
-    app.router.add_post("/verbs", run_verb)
+    app.router.add_post("/verbs", handle_verb)
     add_page(app, cluster)
     return app
 

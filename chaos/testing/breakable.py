@@ -4,29 +4,25 @@
         with cluster.split("n1,n2", "n3,n4,n5"):
             client.bucket("carts").put("ann", b"milk")
 
-The nodes are controlled from a thread with its own event loop, so the cluster outlives the loops of
-single tests.
+The nodes are controlled from another process (`control/`), so the cluster outlives the event loops
+of single tests, and their mocks, frozen clocks and forks do not reach it.
 """
 
 import asyncio
-import tempfile
-import threading
-from collections.abc import Callable, Coroutine, Generator
-from concurrent.futures import FIRST_COMPLETED, Future, wait
-from contextlib import ExitStack, suppress
+import itertools
+import os
+from collections.abc import Callable, Generator
 from pathlib import Path
 from typing import Any, Self
 
-from chaos.clusters.control import ON_CHANGE_APPLIED, ClusterControl
 from chaos.errors import SettingError
 from chaos.faults.fault import FaultSpec
 from chaos.faults.methods import FaultCalls
+from chaos.testing.control.client import ControlClient, PendingRequest, ReplyKind
 from dynamo.client.client import Client
 from dynamo.client.sync_client import SyncClient
 from dynamo.credentials import NO_LOGIN
 from dynamo.local.cluster_directory import NODES_DEFAULT
-
-_Work = Callable[[ClusterControl], Coroutine[None, None, str]]
 
 
 class Change:
@@ -36,23 +32,21 @@ class Change:
     that describes its effect on clients.
     """
 
-    def __init__(self, noticed: Future[str]) -> None:
-        self._noticed = noticed
+    def __init__(self, request: PendingRequest) -> None:
+        self._request = request
 
     def __await__(self) -> Generator[Any, None, str]:
-        # Shielded: a change that is cancelled halfway would leave links and processes in an unknown
-        # state.
-        return asyncio.shield(asyncio.wrap_future(self._noticed)).__await__()
+        return asyncio.to_thread(self._request.wait).__await__()
 
     def __str__(self) -> str:
-        return self._noticed.result()
+        return self._request.wait()
 
 
-class Fault(Change):
+class ActiveFault(Change):
     """An active fault. Used in `with` or `async with`, it ends when the block exits."""
 
-    def __init__(self, noticed: Future[str], undo: Callable[[], Future[str]]) -> None:
-        super().__init__(noticed)
+    def __init__(self, request: PendingRequest, undo: Callable[[], PendingRequest]) -> None:
+        super().__init__(request)
         self._undo = undo
         self._is_entered = False
 
@@ -63,7 +57,7 @@ class Fault(Change):
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         undone = self._undo()
         if kind is not KeyboardInterrupt:
-            undone.result()
+            undone.wait()
 
     async def __aenter__(self) -> str:
         self._enter()
@@ -82,7 +76,11 @@ class Fault(Change):
         self._is_entered = True
 
 
-class BreakableCluster(FaultCalls[Fault]):
+Fault = ActiveFault
+"""The name that release 0.5.0 has for it."""
+
+
+class BreakableCluster(FaultCalls[ActiveFault]):
     """The nodes n1, n2, ... behind proxies, which run inside `with` or `async with`.
 
     A group of nodes is one string, such as "n1,n2". Several faults can be active at once. A fault
@@ -108,25 +106,27 @@ class BreakableCluster(FaultCalls[Fault]):
         if type(nodes) is not int or nodes < 1:
             raise SettingError(f"`nodes` is a number from 1, not {nodes!r:.40}")
         self._count, self._data_dir, self._say = nodes, data_dir, say
-        self._running: tuple[ClusterControl, asyncio.AbstractEventLoop] | None = None
-        self._stack: ExitStack | None = None
+        self._running: ControlClient | None = None
+        self._fault_numbers = itertools.count()
 
     def __enter__(self) -> Self:
+        control = self._spawn_control()
         try:
-            self._running = self._begin().result()
+            control.send("begin").wait()
         except BaseException:
             self.__exit__()
             raise
         return self
 
     def __exit__(self, *_: object) -> None:
-        stack, self._stack, self._running = self._stack, None, None
-        if stack is not None:
-            stack.close()
+        control, self._running = self._running, None
+        if control is not None:
+            control.stop()
 
     async def __aenter__(self) -> Self:
+        control = self._spawn_control()
         try:
-            self._running = await asyncio.shield(asyncio.wrap_future(self._begin()))
+            await Change(control.send("begin"))
         except BaseException:
             await self.__aexit__()
             raise
@@ -138,118 +138,73 @@ class BreakableCluster(FaultCalls[Fault]):
     @property
     def nodes(self) -> list[str]:
         """The names of the members, the newest last."""
-        return list(self._control.nodes)
+        return self._send("nodes").wait().split()
 
     def url(self, node: str) -> str:
         """The HTTP address of a node."""
-        return self._control.url(node)
+        return self._send("url", node).wait()
 
     def redis_url(self, node: str) -> str:
         """The address of a node for Redis clients."""
-        return self._control.redis_url(node)
+        return self._send("redis-url", node).wait()
 
     def client(self, *nodes: str) -> Client:
         """An asyncio client that knows only these nodes; by default all."""
-        return self._control.client(*nodes)
+        return Client(self._send("urls", *nodes).wait().split(), **NO_LOGIN)
 
     def sync_client(self, *nodes: str) -> SyncClient:
         """A blocking client that knows only these nodes; by default all."""
-        return SyncClient(self._control.urls(*nodes), **NO_LOGIN)
+        return SyncClient(self._send("urls", *nodes).wait().split(), **NO_LOGIN)
 
-    def fault(self, words: FaultSpec | str) -> Fault:
+    def fault(self, words: FaultSpec | str) -> ActiveFault:
         """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
-        fault, key = FaultSpec.parse(str(words)), object()
-        noticed = self._change(lambda control: control.make(fault, key))
-        return Fault(noticed, lambda: self._submit(lambda control: control.undo(key)))
+        fault, number = FaultSpec.parse(str(words)), next(self._fault_numbers)
+        # With the process id in the key, a forked child that leaves the block ends no fault.
+        request = self._change("inject", f"{os.getpid()}-{number}", str(fault))
+        return ActiveFault(request, lambda: self._send("undo", f"{os.getpid()}-{number}"))
 
     def heal(self, source: str = "", target: str = "") -> Change:
         """End the faults between `source` and `target`, all faults of `source`, or by default all.
 
         Killed and paused nodes stay so until `start`.
         """
-        return Change(self._change(lambda control: control.heal(source, target)))
+        return Change(self._change("heal", source, target))
 
     def start(self, nodes: str = "") -> Change:
         """Restart or resume these nodes, or all."""
-        return Change(self._change(lambda control: control.start(nodes)))
+        return Change(self._change("start", nodes))
 
     def recover(self) -> Change:
         """End all faults, start all nodes, and wait until all replicas are equal."""
-        return Change(self._change(ClusterControl.recover))
+        return Change(self._change("recover"))
 
     def add(self) -> Change:
         """Start a new node, and wait until it has its partitions."""
-        return Change(self._change(ClusterControl.add))
+        return Change(self._change("add"))
 
     def leave(self, nodes: str) -> Change:
         """Let nodes hand over their partitions and exit."""
-        return Change(self._change(lambda control: control.leave(nodes)))
+        return Change(self._change("leave", nodes))
 
     def reset(self) -> Change:
         """Restart the cluster at the same addresses: original members, no faults, no data."""
-        return Change(self._change(ClusterControl.reset))
+        return Change(self._change("reset"))
 
-    @property
-    def _control(self) -> ClusterControl:
+    def _spawn_control(self) -> ControlClient:
+        if self._running is not None:
+            raise SettingError("the cluster runs already")
+        self._running = ControlClient(self._count, os.fspath(self._data_dir or ""), self._say)
+        return self._running
+
+    def _send(self, *words: str) -> PendingRequest:
         if self._running is None:
             raise SettingError("the cluster runs only inside `with` or `async with`")
-        return self._running[0]
+        return self._running.send(*words)
 
-    def _submit(self, work: _Work) -> Future[str]:
-        begun = work(self._control)
-        assert self._running is not None
-        return asyncio.run_coroutine_threadsafe(begun, self._running[1])
-
-    def _change(self, work: _Work) -> Future[str]:
-        made = Future[str]()
-
-        async def reporting(control: ClusterControl) -> str:
-            ON_CHANGE_APPLIED.set(lambda: None if made.done() else made.set_result(""))
-            return await work(control)
-
-        noticed = self._submit(reporting)
-        wait([noticed, made] if _is_in_event_loop() else [noticed], return_when=FIRST_COMPLETED)
-        if noticed.done():
-            noticed.result()
-        return noticed
-
-    def _begin(self) -> Future[tuple[ClusterControl, asyncio.AbstractEventLoop]]:
-        if self._stack is not None:
-            raise SettingError("the cluster runs already")
-        self._stack = stack = ExitStack()
-        data_dir = self._data_dir or stack.enter_context(tempfile.TemporaryDirectory("-dynamo"))
-        started = Future[tuple[ClusterControl, asyncio.AbstractEventLoop]]()
-        stopping = Future[None]()
-
-        async def run() -> None:
-            main, loop = asyncio.current_task(), asyncio.get_running_loop()
-            assert main is not None
-            asyncio.wrap_future(stopping).add_done_callback(lambda _: main.cancel())
-            control = ClusterControl(
-                Path(data_dir),
-                nodes=self._count,
-                fresh=True,
-                for_tests=True,
-                say_progress=self._say,
-            )
-            async with control:
-                started.set_result((control, loop))
-                await asyncio.Future()
-
-        def run_thread() -> None:
-            try:
-                with suppress(asyncio.CancelledError):
-                    asyncio.run(run())
-            except Exception as error:
-                if started.done():
-                    raise
-                started.set_exception(error)
-
-        thread = threading.Thread(target=run_thread, name="BreakableCluster", daemon=True)
-        thread.start()
-        stack.callback(thread.join)  # cannot hang: every shutdown step has a deadline
-        stack.callback(stopping.set_result, None)
-        return started
+    def _change(self, *words: str) -> PendingRequest:
+        request = self._send(*words)
+        request.wait(ReplyKind.APPLIED if _is_in_event_loop() else ReplyKind.RESULT)
+        return request
 
 
 def _is_in_event_loop() -> bool:

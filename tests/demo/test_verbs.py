@@ -75,12 +75,14 @@ async def test_each_verb_has_its_effect_when_it_returns(demo):
 
 
 async def test_other_sites_and_malformed_verbs_change_nothing(demo):
-    kill = {"verb": "kill", "nodes": "n1"}
+    kill = {"words": ["kill", "n1"]}
     for header in ("Origin", "Referer", "Host", "Sec-Fetch-Site"):
         value = "shop.example" if header == "Host" else "http://shop.example"
         assert (await send(demo, json=kill, headers={header: value}))[0] == 403
-    for body in (b"", b"[]", b'{"verb": "kill", "nodes": "\xff"}', b'{"verb": "kill", "node": 1}'):
+    for body in (b"", b"[]", b'{"words": ["kill", "\xff"]}', b'{"words": ["kill", 1]}'):
         assert (await send(demo, data=body))[0] == 400
+    for words in ([], ["reset"], ["leave"], ["add", "n9"], ["heal", "n1", "n2", "n3"]):
+        assert (await send(demo, json={"words": words}))[0] == 400
     assert demo.cluster.show().faults() == []
 
 
@@ -90,17 +92,16 @@ def drawn_verb(rng, names):
             return rng.choice(["", "n0", "n1,", "n2,n2", "N1", "<b>", ",".join(names)])
         return ",".join(rng.sample(names, rng.choice([1, 1, 2])))
 
-    link = {"source": group(), "target": group()}
-    return rng.choice(
-        [
-            {"verb": "split", "sides": [group() for _ in range(rng.randint(1, 2))]},
-            {"verb": "cut", **link, "one_way": rng.random() < 0.5},
-            {"verb": "delay", **link, "delay_ms": rng.choice([-1, 0, 50, 400, 1000, 5000, 10**9])},
-            {"verb": "heal", **link},
-            *({"verb": verb, "nodes": group()} for verb in ("kill", "pause", "start", "leave")),
-            *({"verb": verb} for verb in ("heal", "heal", "start", "start", "add", "show")),
-        ]
-    )
+    link = group(), group()
+    words = [
+        ["split", *(group() for _ in range(rng.randint(1, 2)))],
+        ["cut", *link, *["--one-way"] * rng.randint(0, 1)],
+        ["delay", *link, "--ms", str(rng.choice([-1, 0, 50, 400, 1000, 5000, 10**9]))],
+        ["heal", *link],
+        *([verb, group()] for verb in ("kill", "pause", "start", "leave")),
+        *([verb] for verb in ("heal", "heal", "start", "start", "add", "show")),
+    ]
+    return {"words": rng.choice(words)}
 
 
 @pytest.mark.timeout(1200)
@@ -121,7 +122,7 @@ async def test_random_verbs_lose_no_acknowledged_write(demo, request):
             await asyncio.sleep(0.05)
 
     async with asyncio.TaskGroup() as tasks:
-        writing, verb = tasks.create_task(write()), {"verb": "show"}
+        writing, verb = tasks.create_task(write()), {"words": ["show"]}
         for _ in range(sized(25, thorough=200)):
             verb = verb if rng.random() < 0.1 else drawn_verb(rng, list(cluster.nodes))
             status, answer = await send(demo, json=verb)

@@ -41,7 +41,7 @@ export async function run(work) {
   askAgain(STATE);
 }
 
-export const verb = (verb, fields) => post("/verbs", { verb, ...fields });
+export const verb = (...words) => post("/verbs", { words });
 export const watch = (name) => post("/page/watch", name);
 export const setLoad = (changes) => post("/page/load", changes);
 export const request = (fields) => post("/page/key", fields);

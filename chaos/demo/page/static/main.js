@@ -65,7 +65,7 @@ function controls(state) {
   const sides = twoSides(state, half).map(String);
   return [
     half > 0 && [
-      button("Split", () => verb("split", { sides }), { class: "danger" }),
+      button("Split", () => verb("split", ...sides), { class: "danger" }),
       button("Heal", () => verb("heal")),
     ],
     button("Add a node", () => verb("add")),

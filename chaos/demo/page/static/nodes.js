@@ -43,7 +43,7 @@ export function nodesPanel(state) {
 function row(state, name, change) {
   const { report, state: process } = state.nodes[name];
   const control = (text) =>
-    button(text, () => verb(text, { nodes: name }), { "aria-label": `${text} ${name}` });
+    button(text, () => verb(text, name), { "aria-label": `${text} ${name}` });
   return h(
     "tr",
     { key: name },

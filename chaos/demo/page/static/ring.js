@@ -106,7 +106,7 @@ function link(state, source, target, places) {
   const [from, to] = [places[source], places[target]];
   const isAcross = !state.groups.some(isThis);
   const isIdle = [source, target].some((name) => state.nodes[name].state !== "serving");
-  const toggle = () => run(() => verb(cuts.length ? "heal" : "cut", { source, target }));
+  const toggle = () => run(() => verb(cuts.length ? "heal" : "cut", source, target));
   const controls = {
     role: "switch",
     tabindex: 0,

@@ -54,7 +54,7 @@ async function begin(state) {
   const names = Object.keys(state.nodes);
   const away = names.filter((name) => !isServing(state, name));
   await watch(CART);
-  if (away.length) await verb("start", { nodes: away.join() });
+  if (away.length) await verb("start", away.join());
   if (away.length || state.cuts.length || state.delays.length) await verb("heal");
   await must("delete", names[0]);
   // After an earlier tour, its context lets the writes replace the tombstone.
@@ -64,7 +64,7 @@ async function begin(state) {
 
 async function split(state) {
   tour.sides = twoSides(state, Math.min(Object.keys(state.nodes).length - 1, 2));
-  await verb("split", { sides: tour.sides.map(String) });
+  await verb("split", ...tour.sides.map(String));
   return "The network splits. All nodes still run, but each side suspects that the other is down.";
 }
 

@@ -1,0 +1,145 @@
+"""Starts the control process of a cluster (`process.py`), and sends it requests.
+
+This runs in a test's process, which may freeze its clock, replace `socket`, `subprocess` or
+`threading`, and fork. So it uses only the C modules below those, keeps no thread, and leaves
+deadlines to the kernel. No message is the end of a pipe, since a forked child would keep that open.
+
+A request is one datagram: a JSON list of words, with a socket for its replies attached. So threads
+and forked children can send requests without a lock, and each reads only its own replies.
+"""
+
+import _socket
+import json
+import pickle
+import posix
+import signal
+import struct
+import weakref
+from _thread import allocate_lock
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum, auto
+from os import environ
+from typing import Final
+
+from chaos.clusters.host.modules import module_command
+from chaos.errors import ClusterError, SettingError
+
+REQUEST_BYTES_MAX: Final = 2048  # the limit of macOS for a datagram
+REPLY_LENGTH: Final = struct.Struct("!I")
+
+_SILENCE_S_MAX: Final = 600.0  # longer than all deadlines of one request together
+_STOP_S_MAX: Final = 60.0
+
+
+class ReplyKind(Enum):
+    """A reply is its length, and then a pickled pair of its kind and its content."""
+
+    PROGRESS = auto()  # a line that describes a step of the start
+    APPLIED = auto()  # the change is made, but the nodes may not have noticed it
+    RESULT = auto()  # the last reply: a text, or the exception to raise
+
+
+class PendingRequest:
+    """A request that has been sent. Its replies are read when somebody waits for them."""
+
+    def __init__(self, replies: _socket.socket, say: Callable[[str], None]) -> None:
+        self._replies, self._say = replies, say
+        self._close = weakref.finalize(self, replies.close)
+        self._lock = allocate_lock()
+        self._result: str | Exception | None = None
+
+    def wait(self, until: ReplyKind = ReplyKind.RESULT) -> str:
+        """Wait for a reply of this kind or for the result. Returns the result if it has come."""
+        with self._lock:
+            while self._result is None:
+                kind, content = self._read_reply()
+                if kind is ReplyKind.RESULT:
+                    self._result = content
+                    self._close()
+                elif kind is ReplyKind.PROGRESS:
+                    self._say(str(content))
+                elif kind is until:
+                    return ""
+        if isinstance(self._result, Exception):
+            raise self._result
+        return self._result
+
+    def _read_reply(self) -> tuple[ReplyKind, str | Exception]:
+        try:
+            (length,) = REPLY_LENGTH.unpack(self._read(REPLY_LENGTH.size))
+            kind, content = pickle.loads(self._read(length))
+        except (OSError, EOFError) as error:
+            return ReplyKind.RESULT, _no_answer(error)
+        return kind, content
+
+    def _read(self, length: int) -> bytes:
+        data = b""
+        while len(data) < length:
+            if not (part := self._replies.recv(length - len(data))):
+                raise EOFError("it has exited")
+            data += part
+        return data
+
+
+class ControlClient:
+    """A control process, which is started here and runs until `stop` or this process's exit."""
+
+    def __init__(self, nodes: int, data_dir: str, say: Callable[[str], None]) -> None:
+        self._owner_pid, self._say = posix.getpid(), say
+        module = module_command("chaos.testing.control.process")
+        self._requests, theirs = _socket.socketpair(_socket.AF_UNIX, _socket.SOCK_DGRAM)
+        self._requests.settimeout(_STOP_S_MAX)
+        theirs.settimeout(None)
+        try:
+            self._pid = posix.posix_spawn(
+                module[0],
+                [*module, str(self._owner_pid), str(nodes), data_dir],
+                environ,
+                file_actions=[(posix.POSIX_SPAWN_DUP2, theirs.fileno(), 0)],
+                setpgroup=0,  # Ctrl-C on a terminal must reach only the test
+                setsigdef=[signal.SIGCHLD],
+                setsigmask=[],
+            )
+        finally:
+            theirs.close()
+
+    def send(self, *words: str, timeout_s: float = _SILENCE_S_MAX) -> PendingRequest:
+        """Send a request, without waiting for a reply."""
+        for word in words:
+            if not isinstance(word, str):
+                raise SettingError(
+                    f'a group of nodes is one text, such as "n1,n2", not {word!r:.40}'
+                )
+        if len(request := json.dumps(words).encode()) > REQUEST_BYTES_MAX:
+            raise SettingError(f"{words!r:.40} is too long; write a group of nodes as n1,n2")
+        ours, theirs = _socket.socketpair()
+        ours.settimeout(timeout_s)
+        pending = PendingRequest(ours, self._say)
+        attached = _socket.SOL_SOCKET, _socket.SCM_RIGHTS, struct.pack("i", theirs.fileno())
+        try:
+            self._requests.sendmsg([request], [attached])
+        except OSError as error:
+            raise _no_answer(error) from error
+        finally:
+            theirs.close()
+        return pending
+
+    def stop(self) -> None:
+        """Stop the nodes, and wait until the process has exited. A forked child stops nothing."""
+        try:
+            if posix.getpid() == self._owner_pid:
+                with suppress(ClusterError):
+                    self.send("stop", timeout_s=_STOP_S_MAX).wait()
+                with suppress(ChildProcessError):  # a handler of SIGCHLD has waited for it
+                    if not posix.waitpid(self._pid, posix.WNOHANG)[0]:
+                        posix.kill(self._pid, signal.SIGKILL)  # its nodes exit with it
+                        posix.waitpid(self._pid, 0)
+        finally:
+            self._requests.close()
+
+
+def _no_answer(cause: Exception) -> ClusterError:
+    return ClusterError(
+        f"the process that controls the cluster does not answer ({cause}); start a new cluster"
+    )

@@ -1,0 +1,28 @@
+"""Runs a verb that another process has sent as words, such as ["heal", "n1", "n3"]."""
+
+from collections.abc import Sequence
+
+from chaos.clusters.control import ClusterControl
+from chaos.faults.fault import FaultSpec
+
+
+async def run_verb(control: ClusterControl, words: Sequence[str], key: object = None) -> str:
+    """Run a repair, a change of members, or else a fault, which `control.undo(key)` ends.
+
+    Returns the text that describes the result. Raises the errors of `ClusterControl`.
+    """
+    match words:
+        case ["heal", *groups] if len(groups) <= 2:
+            return await control.heal(*groups)
+        case ["start", *groups] if len(groups) <= 1:
+            return await control.start(*groups)
+        case ["recover"]:
+            return await control.recover()
+        case ["add"]:
+            return await control.add()
+        case ["leave", nodes]:
+            return await control.leave(nodes)
+        case ["show"]:
+            rows = [f"{name:<4}{node.url}  {node.state}" for name, node in control.nodes.items()]
+            return "\n".join([*rows, await control.describe()])
+    return await control.make(FaultSpec.parse(" ".join(words)), key)
