@@ -36,6 +36,7 @@ class Trace:
         self._read: TraceRecorder | None = None
         self._write: TraceRecorder | None = None
         self._forwarded_write: QuorumTrace | None = None
+        self._forwarded_read: QuorumTrace | None = None
         self._awaited_count = 0
         self._changed = asyncio.Event()
 
@@ -49,6 +50,10 @@ class Trace:
         self._forwarded_write = None
         self._write = TraceRecorder(self, me, self._clock_s)
         return self._write
+
+    def cancel_write(self) -> None:
+        """Drop the record of a write that turns out to send nothing."""
+        self._write = None
 
     def write_is_met(self) -> None:
         """Record the time at which the write has met its quorum."""
@@ -71,11 +76,14 @@ class Trace:
         if not receipt:
             return
         try:
-            account = decode_receipt(receipt).write
+            theirs = decode_receipt(receipt)
         except CodecError as error:
             log.error("a receipt makes no sense", extra={"peer": node, "reason": str(error)})
             return
-        if account is not None:
+        if theirs.read is not None:
+            self._forwarded_read = replace(theirs.read, forwarded_by=me)
+            self._forwarded_write = None
+        if (account := theirs.write) is not None:
             hop_ms = max(_ms(took_s) - (account.took_ms or 0.0), 0.0)
             self._forwarded_write = replace(account, forwarded_by=me, hop_ms=round(hop_ms, 3))
 
@@ -96,7 +104,9 @@ class Trace:
         write = self._forwarded_write
         if write is None and self._write is not None:
             write = self._write.account()
-        return Receipt(read=self._read.account() if self._read else None, write=write)
+        return Receipt(
+            read=self._read.account() if self._read else self._forwarded_read, write=write
+        )
 
     def attach_to(self, error: DynamoError) -> None:
         """Add the receipt, as far as it is known, to the error of the request."""
