@@ -18,6 +18,7 @@
         |-- BadRequest           the request is invalid (definite)
         |   |-- UnknownBucketType, UnknownUser
         |   |-- QuorumTooLarge   it asks for more replicas than the bucket has
+        |   |-- ConditionFailed  the condition of a write does not hold
         |   |-- NotPresent       a member or field to remove is missing
         |   `-- ObjectTooLarge
         |-- AccessRefused        the caller may not ask this, or not now (definite)
@@ -197,6 +198,22 @@ class UnknownUser(BadRequest):
 
 class QuorumTooLarge(BadRequest):
     """The request asks for more replicas than its bucket has."""
+
+
+class ConditionFailed(BadRequest):
+    """The condition of a put or delete does not hold.
+
+    Attributes:
+        is_modified: the part that fails is `Condition.if_not_modified`.
+        is_from_stand_ins: no primary has answered, so the object may be another one.
+    """
+
+    def __init__(self, *, is_modified: bool = False, is_from_stand_ins: bool = False) -> None:
+        super().__init__(
+            "the condition does not hold: read the key, and write with its current context or ETag"
+        )
+        self.is_modified = is_modified
+        self.is_from_stand_ins = is_from_stand_ins
 
 
 class NotPresent(BadRequest):

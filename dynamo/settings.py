@@ -26,6 +26,7 @@ from dynamo.core.buckets.property_rules import (
     TYPE_DEFAULTS,
     allowed_values,
     coerce_properties,
+    complete_type,
     contradictions,
     known_names,
     nearest_name,
@@ -258,8 +259,11 @@ def _check_properties(
     bucket_type = title.partition(".")[2].encode()
     for name, reason in misplaced_errors(Bucket(bucket_type, b""), good).items():
         raise ConfigError(f"{where} {name} {reason}")
-    made = {**defaults, **good}
-    for name in contradictions(made, typed=defaults is TYPE_DEFAULTS):
+    is_typed = defaults is TYPE_DEFAULTS
+    made = complete_type(good) if is_typed else {**defaults, **good}
+    for name, reason in contradictions(made, typed=is_typed).items():
+        if made.get("consistent"):
+            raise ConfigError(f"{where} {name} is {_shown(made[name])}: {reason}")
         right = {
             "dvv_enabled": "false where last_write_wins is true",
             "allow_mult": "true where there is a datatype",

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from dynamo.api.buckets import Buckets
 from dynamo.api.contexts import Contexts
-from dynamo.api.views import ObjectView
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
@@ -27,6 +26,7 @@ from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.members import Holder, Member, MemberList, Place, RingTable, ring_table_of
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.verdict import Health
+from dynamo.core.views import ObjectView
 from dynamo.errors import DynamoError
 from dynamo.node.node import Node
 from dynamo.node.reports.machine import resident_bytes

@@ -17,25 +17,31 @@ from typing import Any, Final, NamedTuple, TypeVar
 from msgspec import structs
 
 from dynamo.api.buckets import Buckets
+from dynamo.api.conditions import condition_for_key, replace_operation
 from dynamo.api.contexts import Contexts, context_for_key, is_foreign
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.keys import KeyRequest, Keys, Work
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
-from dynamo.api.views import ObjectView, view_of
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.bulk import BYTES_MAX
+from dynamo.core.codec import decode_siblings, encode_value
+from dynamo.core.conditions import Condition, find_mismatch, require_match
+from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_now, values_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
+from dynamo.core.datatypes.operations import ReplaceObject, TouchObject
 from dynamo.core.features import Feature
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.lifetimes import lifetime_errors
-from dynamo.core.quorum import Conflicts
 from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import Context
 from dynamo.core.values import Value, value_bytes
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, ObjectTooLarge, only_stand_ins
+from dynamo.core.views import ObjectView, view_of
+from dynamo.errors import BadRequest, CodecError, DeadlineExceeded, DynamoError, ObjectTooLarge
 from dynamo.node.extensions.updates.coordinator import DeleteResult as DeleteResult
+from dynamo.node.extensions.updates.object_requests import object_result
+from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.node import Node
 from dynamo.node.requests.batcher import BATCH_KEYS_MAX
 from dynamo.node.requests.key_request import AnyWriteRequest
@@ -45,18 +51,6 @@ _T = TypeVar("_T")
 
 # How far a bulk read may exceed its size limit while its keys complete out of order.
 _ANSWER_SLACK_BYTES: Final = 2**22
-
-Condition = Callable[[ObjectView], bool]
-"""Whether a write may be made to this object. Checked by a read before the write, so it is no
-compare-and-swap: two writes can pass it at the same time, and then become siblings."""
-
-
-class ConditionFailed(BadRequest):
-    """The condition of a write does not hold for the object in `view`."""
-
-    def __init__(self, view: ObjectView) -> None:
-        super().__init__("the condition does not hold")
-        self.view = view
 
 
 class PutResult(NamedTuple):
@@ -118,6 +112,7 @@ class Objects:
         self._cluster_ms = node.cluster_ms
         self._sure_ms = node.time.sure_ms
         self._coordinator = node.coordinator
+        self._object_requests = node.object_requests
         self._properties = buckets.properties
         self._stopwatch_s = node.stopwatch_s
         self._bytes_max = node.config.object_bytes_max
@@ -179,6 +174,8 @@ class Objects:
             make_result_in_steps,
         )
         request.queries = queries
+        if properties.consistent:
+            self._object_requests.make_linearizable(request)
         return (
             self._large_reads.run_limited(request)
             if self._large_reads.is_known_large(key)
@@ -195,6 +192,11 @@ class Objects:
                 request.query_results,
                 self._key_hash_for(request.key),
             )
+        if view.expired and self._properties(*request.key[:2]).consistent:
+            # The key's coordinator has found it alive, and only that clock counts.
+            [(_, value)] = visible_values(request.state, request.conflicts)
+            last_ms, key_hash = (value.expires_at_ms or 0) - 1, self._key_hash_for(request.key)
+            view = view_of(request.state, request.conflicts, lambda: last_ms, key_hash=key_hash)
         if request.size_bytes > VALUE_BYTES and any(
             len(v.body) > VALUE_BYTES for _, v in view.values
         ):
@@ -241,15 +243,27 @@ class Objects:
         trace: Trace | None = None,
         session: SessionState | None = None,
     ) -> float:
-        """Check the condition of the `put` or `delete` that follows. Returns the seconds left.
+        """Check a condition by a read. Returns the seconds left.
 
-        It is a step of its own, so that a front end need not receive a value that will be refused.
+        A front end calls this so that it need not receive a value that will be refused. The write
+        checks its condition again.
 
         Raises:
             ConditionFailed: the condition does not hold.
-            QuorumError: only stand-ins say that the key is absent, and the bucket keeps no
-                siblings. So the write could hide a value that the condition was to protect.
+            QuorumError: see `ObjectView.require_known_absence`.
         """
+        return (await self._check_by_read(key, condition, asked, timeout_s, trace, session))[0]
+
+    async def _check_by_read(
+        self,
+        key: Key,
+        condition: Condition,
+        asked: RequestOptions,
+        timeout_s: float,
+        trace: Trace | None,
+        session: SessionState | None,
+    ) -> tuple[float, bool]:
+        """Returns the seconds left, and whether only stand-ins say that the key is absent."""
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
         view = await self.read(
@@ -258,12 +272,10 @@ class Objects:
         remaining_s = deadline_s - clock_s()
         if remaining_s <= 0:
             raise DeadlineExceeded(definite=True)
-        if not condition(view):
-            raise ConditionFailed(view)
-        keeps_siblings = self._properties(*key[:2]).conflicts is Conflicts.SIBLINGS
-        if view.is_from_stand_ins and not (view.exists or keeps_siblings):
-            raise only_stand_ins()
-        return remaining_s
+        mismatch = find_mismatch(condition_for_key(key, condition), view.as_resource())
+        require_match(mismatch, is_from_stand_ins=view.is_from_stand_ins)
+        view.require_known_absence(self._properties(*key[:2]).conflicts)
+        return remaining_s, view.is_from_stand_ins and not view.exists
 
     def put(
         self,
@@ -276,12 +288,15 @@ class Objects:
         session: SessionState | None = None,
         *,
         return_object: bool = False,
-    ) -> KeyRequest[PutResult]:
+        condition: Condition | None = None,
+    ) -> Work[PutResult]:
         """Store a value, which replaces what `context` covers.
 
         It expires after the TTL of the request, or else of the bucket.
 
         Raises:
+            ConditionFailed: `condition` does not hold. In a consistent bucket also if `context` is
+                not the current one, or the key exists and nothing names its version.
             BadRequest, LevelTooLow: as for `expires_at_ms`.
             ObjectTooLarge: the value with its metadata exceeds `object_bytes_max`.
         """
@@ -293,6 +308,19 @@ class Objects:
             self._large_reads.remember_large(key)
         if (at_ms := expires_at_ms(self._node, properties, asked)) is not None:
             value = replace(value, expires_at_ms=at_ms)
+        compress = properties.compression and self._node.view.level >= Feature.COMPRESSION.level
+        if condition is not None or properties.consistent:
+            encoded = encode_value(value, compress=compress, policy=properties.conflicts)
+            read = properties.read_quorum(asked)
+            operation = replace_operation(
+                key, encoded, context, condition, properties, read, returns_state=return_object
+            )
+            terms = asked, timeout_s, trace, session
+            if not operation.is_ordered:
+                return self._put_if(key, value, context, operation, *terms)
+            return self._object_requests.update(
+                key, operation, read, quorum, timeout_s, trace, session
+            ).with_result(partial(self._replace_result, at_ms))
         request = self._coordinator.put(
             key,
             value,
@@ -301,13 +329,61 @@ class Objects:
             properties.conflicts,
             timeout_s=timeout_s,
             return_state=return_object,
-            compress=properties.compression and self._node.view.level >= Feature.COMPRESSION.level,
+            compress=compress,
             trace=trace,
             session=session,
         )
         if at_ms is None and not return_object:
             return request.with_result(_empty_put_result)
         return request.with_result(partial(self._put_result, at_ms, return_object))
+
+    async def _put_if(
+        self,
+        key: Key,
+        value: Value,
+        context: Context | None,
+        operation: ReplaceObject,
+        asked: RequestOptions,
+        timeout_s: float,
+        trace: Trace | None,
+        session: SessionState | None,
+    ) -> PutResult:
+        """A conditional put in a bucket that is not consistent."""
+        properties, condition = self._properties(*key[:2]), operation.condition
+        is_at_one_node = self._node.view.level >= Feature.CONDITIONS_AT_ONE_NODE.level
+        seems_absent, returns = False, operation.returns_state
+        if session is not None or not is_at_one_node:  # only a get searches for a session's writes
+            timeout_s, seems_absent = await self._check_by_read(
+                key, condition, asked, timeout_s, trace, session
+            )
+        if not is_at_one_node:
+            terms = asked, timeout_s, trace, session
+            stored = await self.put(key, value, context, *terms, return_object=returns)
+            return stored._replace(is_from_stand_ins=stored.is_from_stand_ins or seems_absent)
+        read, write = properties.read_quorum(asked), properties.write_quorum(asked)
+        request = self._object_requests.update(
+            key, operation, read, write, timeout_s, trace, session
+        )
+        stored = await request.with_result(partial(self._replace_result, value.expires_at_ms))
+        if returns and stored.view is None:
+            raise request.unknown_outcome("the write is stored, but its key is too large to return")
+        return stored
+
+    def _replace_result(self, at_ms: int | None, request: AnyUpdateRequest) -> PutResult:
+        result, view = object_result(request), None
+        if result.state:
+            conflicts, key_hash = (
+                self._properties(*request.key[:2]).conflicts,
+                self._key_hash_for(request.key),
+            )
+            try:
+                state = decode_siblings(result.state)
+                view = view_of(state, conflicts, self._cluster_ms, key_hash=key_hash)
+            except CodecError as error:  # raising it would tell the client that nothing was stored
+                reason = "the write is stored, but the state after it makes no sense"
+                raise request.unknown_outcome(reason) from error
+        by_stand_ins = result.is_from_stand_ins or request.is_at_stand_ins_only
+        return PutResult(view, self._ttl_left_ms(at_ms), by_stand_ins)
 
     def _put_result(
         self, at_ms: int | None, return_object: bool, request: AnyWriteRequest
@@ -338,6 +414,11 @@ class Objects:
             raise BadRequest("a touch needs a ttl_s, in the request or as a property of the bucket")
         self._node.view.require(Feature.EXPIRY)
         at_ms = expires_at_ms(self._node, properties, asked)
+        if properties.consistent:
+            result = await self._object_requests.update(
+                key, TouchObject(at_ms), *terms[:2], timeout_s, trace, session
+            )
+            return TouchResult(result.existed, False, self._ttl_left_ms(at_ms))
         touched = await self._coordinator.touch(
             key, at_ms, *terms, timeout_s=timeout_s, trace=trace, session=session
         )
@@ -354,10 +435,34 @@ class Objects:
         timeout_s: float,
         trace: Trace | None = None,
         session: SessionState | None = None,
+        *,
+        condition: Condition | None = None,
     ) -> DeleteResult:
-        """Delete the versions that `context` covers; without a context, those that a read finds."""
+        """Delete the versions that `context` covers; without a context, those that a read finds.
+
+        Raises:
+            ConditionFailed: `condition` does not hold. In a consistent bucket also if `context` is
+                not the current one.
+        """
         properties = self._properties(key.bucket_type, key.bucket)
         terms = *properties.delete_quorums(asked), properties.conflicts
+        is_decided = properties.consistent
+        if condition is not None and not is_decided:
+            has_level = self._node.view.level >= Feature.CONDITIONS_AT_ONE_NODE.level
+            is_decided = has_level and not is_foreign(context, key)
+            if session is not None or not is_decided:
+                timeout_s = await self.require_condition(
+                    key, condition, asked, timeout_s, trace, session
+                )
+        if is_decided:
+            now_ms, (read, write, conflicts) = self._node.wall_ms(), terms
+            tombstone = Value(body=b"", content_type="", modified_at_ms=now_ms, deleted=True)
+            encoded = encode_value(tombstone, policy=conflicts)
+            operation = replace_operation(key, encoded, context, condition, properties, read)
+            result = await self._object_requests.update(
+                key, operation, read, write, timeout_s, trace, session
+            )
+            return DeleteResult(result.existed, result.is_from_stand_ins)
         # Store no tombstone for another key's context: in a bucket without siblings it would win
         # against the value.
         if is_foreign(context, key):

@@ -15,6 +15,8 @@ clock can be read without the values (Dynamo §4.4, §4.7):
                the width of the content type's length records the conflict policy of the write:
                str 32 for siblings, str 16 for the latest value, the shortest form for none. These
                are the same text to every msgpack decoder, so the policy needs no feature level
+    order      stands in the place of that state in an object of a consistent bucket (level 6):
+               C4 24 | stamp (36 bytes) | C1 | version: actor (8 bytes), counter (u64)
 
 Numbers are big-endian. Values stand in the order of the clock, newest first for each actor. The
 empty state is b"", and so is its clock.
@@ -46,7 +48,7 @@ from dynamo.core.compression import (
     compressed,
     decompressed,
 )
-from dynamo.core.ids import ACTOR_BYTES, Actor
+from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.packed_items import items_in
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import (
@@ -108,6 +110,10 @@ _U32 = struct.Struct(">I")
 _U32_BYTES = _U32.size
 _CLOCK_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQI")
 _CONTEXT_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQ")
+
+_ORDER = struct.Struct(f">2s36sc{ACTOR_BYTES}sQ")
+_ORDER_BYTES = _ORDER.size
+_ORDER_START, _VERSION_START = b"\xc4\x24", b"\xc1"  # no msgpack value begins with C1
 
 # Most states have one actor and one value. This struct unpacks all that precedes that value.
 _ONE_VALUE_HEADER = struct.Struct(f">I{ACTOR_BYTES}sQII")
@@ -441,9 +447,37 @@ def unstamped(value: bytes) -> bytes:
     *fields, state_bytes, deleted = _decode_head(value[_U32_BYTES:state])
     if not state_bytes or value[state] != STAMPED:
         return value
-    stamp_bytes = 2 + value[state + 1]
+    stamp_bytes = _ORDER_BYTES if version_of(value) else 2 + value[state + 1]
     head: bytes = _pack_head((*fields, state_bytes - stamp_bytes, deleted))
     return b"".join((_U32.pack(len(head)), head, value[state + stamp_bytes :]))
+
+
+def with_order(value: Encoded, stamp: bytes, version: Dot) -> bytes:
+    """A valid encoded object with an ordered update's stamp, and a version (`consistent.py`)."""
+    head_end = _U32_BYTES + _length_at(value)[0]
+    *fields, state_bytes, deleted = _decode_head(bytes(value[_U32_BYTES:head_end]))
+    head: bytes = _pack_head((*fields, _ORDER_BYTES, deleted))
+    order = _ORDER.pack(_ORDER_START, stamp, _VERSION_START, *version)
+    return b"".join(
+        (_U32.pack(len(head)), head, order, memoryview(value)[head_end + state_bytes :])
+    )
+
+
+def version_of(value: Encoded) -> Dot | None:
+    """The version that `with_order` has given an encoded value; None if none. Never raises."""
+    if not stamp_of(value):
+        return None
+    state = _U32_BYTES + _length_at(value)[0]
+    return _version_in(bytes(value[state : state + _ORDER_BYTES]))
+
+
+def _version_in(state: bytes) -> Dot | None:
+    if len(state) != _ORDER_BYTES:
+        return None
+    start, _, version_start, actor, counter = _ORDER.unpack(state)
+    return (
+        Dot(actor, counter) if start == _ORDER_START and version_start == _VERSION_START else None
+    )
 
 
 def index_entries(encoded: bytes) -> list[tuple[bytes, bytes]]:
@@ -608,6 +642,12 @@ def _policy_of(value: Encoded) -> Conflicts | None:
     return Conflicts.LATEST if form.startswith(_LATEST_FORM) else None
 
 
+def times_of(value: Encoded) -> tuple[int, int | None]:
+    """The write time and the expiry of an encoded value. Raises as `decode_value`."""
+    head_end = _U32_BYTES + int.from_bytes(value[:_U32_BYTES])
+    return _decode_head(bytes(value[_U32_BYTES:head_end]))[5:7]
+
+
 def with_times(value: Encoded, modified_at_ms: int, expires_at_ms: int | None) -> bytes:
     """Replace the write time and expiry of a valid encoded value. The body's bytes are kept."""
     head_end = _U32_BYTES + _length_at(value)[0]
@@ -662,7 +702,7 @@ def stored_content_bytes(value: Encoded) -> int:
 
 
 def decode_value(data: Encoded) -> Value:
-    """The inverse of `encode_value`.
+    """The inverse of `encode_value`. What `with_order` has added is left out.
 
     Raises:
         CodecError: not an encoded value.
@@ -681,6 +721,8 @@ def decode_value(data: Encoded) -> Value:
     if body_start > len(data):
         raise CodecError(f"the body of an encoded value begins at {body_start} of {len(data)}")
     body, state = data[body_start:], data[head_end:body_start]
+    if state_bytes == _ORDER_BYTES and _version_in(state):
+        state = b""
     if deleted is None:
         body, deleted = decompressed(body), False
     return make_value(

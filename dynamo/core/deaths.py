@@ -5,7 +5,10 @@ from dynamo.core.codec import (
     decode_siblings,
     encode_value,
     single_value_death_ms,
+    stamp_of,
     stamps_in,
+    version_of,
+    with_order,
     written_death_ms,
 )
 from dynamo.core.datatypes.join import incarnations_of, values_of, versions_of
@@ -77,7 +80,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     exactly the concurrent values that the siblings hid. A data type's tombstone has seen all
     entries of the siblings, present or removed, so a concurrent update revives none. It also keeps
     their stamps, and their record of the writes that deletes have cancelled
-    (`datatypes/merging/deletes.py`).
+    (`datatypes/merging/deletes.py`). The tombstone of a consistent object keeps its stamp.
 
     With `wins`, which needs level 4, it also cancels concurrent versions of a data type, unless
     they recreated the key later. Without that, an older string that the tombstone has not seen
@@ -98,4 +101,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     policies = {value.policy for value in values}
     policy = next((one for one in (Conflicts.LATEST, Conflicts.SIBLINGS) if one in policies), None)
     tombstone = Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True, policy=policy)
-    return encode_value(tombstone)
+    ordered = [(stamp_of(one), its) for _, one in state.dots() if (its := version_of(one))]
+    return (
+        with_order(encode_value(tombstone), *max(ordered)) if ordered else encode_value(tombstone)
+    )

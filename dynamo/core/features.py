@@ -43,6 +43,9 @@ class Feature(enum.Enum):
     UNVERIFIED_KEYS = 5, "a stored list of replaced records"
     LINEARIZABLE_RESTORES = 5, "a restore in the order of its key"
 
+    CONDITIONS_AT_ONE_NODE = 6, "a conditional write that one node decides"
+    CONSISTENT_BUCKETS = 6, "a consistent bucket"
+
     def __init__(self, level: int, title: str) -> None:
         self.level = level
         self.title = title

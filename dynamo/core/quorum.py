@@ -72,6 +72,13 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
+def resolve_count(count: int | str, n: int) -> int:
+    """A count as a number of replicas. Like Riak, accepts negative numbers, which mean 0."""
+    if isinstance(count, int):
+        return max(count, 0)
+    return {"one": 1, "quorum": majority(n), "all": n}[count]
+
+
 def reads_all_writes(read: ReadQuorum, write: WriteQuorum) -> bool:
     """Whether every read quorum intersects every write quorum: strict, and R + W > N."""
     return not write.sloppy and read.r + write.needed > write.n

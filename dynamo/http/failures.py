@@ -2,6 +2,7 @@
 
     BadRequest            400    the request is wrong
     UnknownBucketType     404
+    ConditionFailed       412    or 409 for `X-Riak-If-Not-Modified`
     NotPresent            412
     ObjectTooLarge        413
     AccessRefused         401, 403, 426 or 429
@@ -29,6 +30,7 @@ from dynamo.errors import (
     AccessRefused,
     BadRequest,
     CodecError,
+    ConditionFailed,
     DynamoError,
     InsecureConnection,
     LevelTooLow,
@@ -44,8 +46,10 @@ from dynamo.errors import (
     UnknownUser,
 )
 from dynamo.http.reply import (
+    CONFLICT,
     HTML,
     PLAIN,
+    PRECONDITION_FAILED,
     RETRY,
     HttpReply,
     receipt_line,
@@ -88,6 +92,11 @@ def reply_to(error: DynamoError, method: str) -> HttpReply:
         return text(404, said)
     if isinstance(error, AccessRefused):
         return with_retry_headers(method, _access_refused(error), error)
+    if isinstance(error, ConditionFailed):
+        refusal = CONFLICT if error.is_modified else PRECONDITION_FAILED
+        if error.receipt:
+            refusal = refusal._replace(head=refusal.head + receipt_line(error.receipt))
+        return with_stand_in_header(refusal, error.is_from_stand_ins)
     if isinstance(error, NotPresent):
         return with_stand_in_header(text(412, said), error.is_from_stand_ins)
     if isinstance(error, ObjectTooLarge):

@@ -1,15 +1,12 @@
-"""Content negotiation, ranges, and conditions (`If-...` headers). Pure.
-
-The conditions of a write are checked against a read before it. Another write can come between the
-two, so a condition does not protect against a race.
-"""
+"""Content negotiation, ranges, and the parsing of conditions (`If-...` headers). Pure."""
 
 import re
 from calendar import monthrange
 from collections.abc import Mapping
 from email.utils import mktime_tz, parsedate_tz
 from functools import lru_cache
-from typing import NamedTuple
+
+from dynamo.core.conditions import ANY_TAG, Condition, Mismatch, ResourceState, find_mismatch
 
 Headers = Mapping[str, str]
 
@@ -164,20 +161,6 @@ _coding_cached = lru_cache(maxsize=256)(_preferred_coding)
 # -- conditions ----------------------------------------------------------------------------------
 
 
-class ResourceState(NamedTuple):
-    """The state of an object that conditions are checked against.
-
-    Attributes:
-        exists: whether it has a value that is no tombstone.
-        tag: the ETag of the value, or of all siblings together, without quotes.
-        modified_at_ms: when its newest value was written; conditions compare whole seconds.
-    """
-
-    exists: bool
-    tag: str
-    modified_at_ms: int
-
-
 def has_read_conditions(headers: Headers) -> bool:
     """Whether a read has conditions."""
     return (
@@ -189,55 +172,47 @@ def has_read_conditions(headers: Headers) -> bool:
 
 
 def guards_write(headers: Headers) -> bool:
-    """Whether a write has conditions, so that the object must be read first."""
+    """Whether a write has conditions."""
     return "If-None-Match" in headers or "If-Match" in headers or "If-Unmodified-Since" in headers
 
 
-def precondition_status(
-    headers: Headers, current: ResourceState, *, now_ms: int, reading: bool
-) -> int | None:
-    """The status to answer if a condition does not hold; None if all hold.
+def parse_condition(headers: Headers) -> Condition:
+    """The condition in the headers that both reads and writes can have."""
+    return Condition(
+        _plain_tags(headers.get("If-Match"), weak=False),
+        _plain_tags(headers.get("If-None-Match"), weak=True),
+        seconds_of(headers.get("If-Unmodified-Since")),
+    )
 
-    Args:
-        headers: of the request.
-        current: the object.
-        now_ms: wall clock.
-        reading: whether the request is a read, which can be answered "not modified".
-    """
-    if_match = headers.get("If-Match")
-    if not current.exists:
-        return None if if_match is None else FAILED
-    if if_match is not None and not _matching_etag(if_match, current.tag, weak=False):
-        return FAILED
-    modified_s = current.modified_at_ms // 1000
-    before_s = seconds_of(headers.get("If-Unmodified-Since"))
-    if if_match is None and before_s is not None and modified_s > before_s:
-        return FAILED
-    if_none_match = headers.get("If-None-Match")
-    if if_none_match is not None:
-        if _matching_etag(if_none_match, current.tag, weak=True):
-            return NOT_MODIFIED if reading else FAILED
+
+def precondition_status(headers: Headers, current: ResourceState, *, now_ms: int) -> int | None:
+    """The status that answers a read if a condition does not hold; None if all hold."""
+    if (mismatch := find_mismatch(parse_condition(headers), current)) is not None:
+        return NOT_MODIFIED if mismatch is Mismatch.IF_NONE_MATCH else FAILED
+    if "If-None-Match" in headers or not current.exists:
         return None  # a tag is exact, so If-Modified-Since is ignored (RFC 9110, 13.1.3)
-    since_s = seconds_of(headers.get("If-Modified-Since")) if reading else None
-    if since_s is not None and modified_s <= since_s <= now_ms // 1000:
+    since_s = seconds_of(headers.get("If-Modified-Since"))
+    if since_s is not None and current.modified_at_ms // 1000 <= since_s <= now_ms // 1000:
         return NOT_MODIFIED
     return None
 
 
-def _matching_etag(tags: str, tag: str, *, weak: bool) -> str | None:
-    """The plain or gzip form of the ETag `tag`, if the header value `tags` lists it.
-
-    With `weak`, an ETag marked `W/` counts too.
-    """
-    if tags.strip() == "*":
-        return tag
-    listed = [one for marked, one in _TAG.findall(tags) if weak or not marked]
-    return next((one for one in listed if one.removesuffix(GZIP_TAG) == tag), None)
+def _plain_tags(header: str | None, *, weak: bool) -> tuple[str, ...] | None:
+    """The ETags in a header, without `GZIP_TAG`. With `weak`, those marked `W/` count too."""
+    if header is None:
+        return None
+    if header.strip() == "*":
+        return (ANY_TAG,)
+    tags = (
+        tag.removesuffix(GZIP_TAG) for marked, tag in _TAG.findall(header) if weak or not marked
+    )
+    return tuple(tag for tag in tags if tag != ANY_TAG)
 
 
 def cached_tag(headers: Headers, tag: str) -> str | None:
     """The plain or gzip form of `tag` that `If-None-Match` lists; None if it lists neither."""
-    return _matching_etag(headers.get("If-None-Match", ""), tag, weak=True)
+    listed = _TAG.findall(headers.get("If-None-Match", ""))
+    return next((one for _, one in listed if one.removesuffix(GZIP_TAG) == tag), None)
 
 
 def seconds_of(date: str | None) -> int | None:

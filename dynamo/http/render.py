@@ -1,4 +1,4 @@
-"""Writes stored values as Riak's HTTP API does: header lines, siblings, ETags, dates. Pure."""
+"""Writes stored values as Riak's HTTP API does: header lines, siblings, dates. Pure."""
 
 from collections.abc import Iterable
 from email.utils import formatdate
@@ -6,8 +6,7 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import quote_plus
 
-import mmh3
-
+from dynamo.core.conditions import vtag
 from dynamo.core.ids import Dot
 from dynamo.core.values import Link, Value
 from dynamo.http.paths import PathNames, PathStyle
@@ -18,26 +17,9 @@ DRAWN_BITS: Final = 161
 
 _DRAWN_DIGITS: Final = 27
 _TWO_DIGITS: Final = tuple(f"{number:02}" for number in range(60))
-_TAG_OF_DOT: Final = 0
-_TAG_OF_CONTEXT: Final = 1
 
 
-# -- tags and dates ------------------------------------------------------------------------------
-
-
-def vtag(dot: Dot) -> str:
-    """The ETag of one value. It is made from the dot, so all nodes give the same."""
-    return _hash_tag(dot.actor + dot.counter.to_bytes(8, "big"), _TAG_OF_DOT)
-
-
-def siblings_tag(context: bytes) -> str:
-    """The ETag of all siblings together, from their encoded context."""
-    return _hash_tag(context, _TAG_OF_CONTEXT)
-
-
-def _hash_tag(name: bytes, kind: int) -> str:
-    digest: bytes = mmh3.hash_bytes(name, kind)
-    return digest[7::-1].hex()  # the first 64 bits, which are stored with the lowest byte first
+# -- names and dates -----------------------------------------------------------------------------
 
 
 def random_name(number: int) -> str:

@@ -4,8 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
-from dynamo.api import views
-from dynamo.core import conflicts, touches
+from dynamo.core import conflicts, touches, views
 from dynamo.core.codec import decode_value, encode_value
 from dynamo.core.datatypes.merging import incarnations
 from dynamo.core.expiry import NEVER_MS, expired_dots

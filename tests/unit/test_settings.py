@@ -392,7 +392,9 @@ def test_a_written_file_has_no_default_that_an_older_release_would_refuse(tmp_pa
             '[cluster.bucket_types.t]\ndatatype = "set"\nwrite_once = true',
             ["datatype", "write_once"],
         ),
-        ("[cluster.bucket_types.t]\nconsistent = true", ["consistent", "false"]),
+        ("[cluster.bucket_defaults]\nconsistent = true", ["consistent", "bucket type"]),
+        ("[cluster.bucket_types.t]\nconsistent = true\nw = 1", ["w is 1", "majority"]),
+        ("[cluster.bucket_types.redis]\nconsistent = true", ["consistent", "plain objects"]),
     ],
 )
 def test_a_wrong_bucket_property_is_refused_with_what_is_right(file, text, facts) -> None:

@@ -5,7 +5,7 @@ combines the layers that a bucket's properties come from.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import TypeVar, cast
 
@@ -13,8 +13,8 @@ import msgspec
 
 from dynamo.core.buckets.eviction import Eviction, eviction_of
 from dynamo.core.lifetimes import Lifetime, lifetime_of
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum, majority
-from dynamo.errors import QuorumTooLarge
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum, majority, resolve_count
+from dynamo.errors import BadRequest, QuorumTooLarge
 
 Count = int | str
 """A number of replicas, or one of `one`, `quorum`, `all`."""
@@ -76,6 +76,7 @@ class Properties:
     last_write_wins: bool
     write_once: bool
     sloppy_quorum: bool
+    consistent: bool
     everything: Mapping[str, object]
 
     @classmethod
@@ -100,6 +101,7 @@ class Properties:
             last_write_wins=everything["last_write_wins"] is True,
             write_once=everything["write_once"] is True,
             sloppy_quorum=everything["sloppy_quorum"] is True,
+            consistent=everything.get("consistent") is True,
             everything=everything,
         )
 
@@ -184,9 +186,9 @@ class Properties:
         n = self._effective_n(asked)
         quorum = ReadQuorum(
             n=n,
-            r=max(_resolve_count(_count_or_default(asked.r, r), n), 1),
-            pr=_resolve_count(_count_or_default(asked.pr, self.pr), n),
-            node_confirms=_resolve_count(
+            r=max(resolve_count(_count_or_default(asked.r, r), n), 1),
+            pr=resolve_count(_count_or_default(asked.pr, self.pr), n),
+            node_confirms=resolve_count(
                 _count_or_default(asked.node_confirms, self.node_confirms), n
             ),
             basic_quorum=_flag_or_default(asked.basic_quorum, self.basic_quorum),
@@ -194,22 +196,49 @@ class Properties:
             sloppy=_flag_or_default(asked.sloppy_quorum, self.sloppy_quorum),
         )
         _check_against_n(n, quorum.r, quorum.pr, quorum.node_confirms)
+        if self.consistent:
+            self._check_consistent(asked)
+            return replace(quorum, r=max(quorum.r, majority(n)))
         return quorum
 
     def _compute_write_quorum(self, asked: RequestOptions, w: Count) -> WriteQuorum:
         n = self._effective_n(asked)
         quorum = WriteQuorum(
             n=n,
-            w=_resolve_count(_count_or_default(asked.w, w), n),
-            pw=_resolve_count(_count_or_default(asked.pw, self.pw), n),
-            dw=_resolve_count(_count_or_default(asked.dw, self.dw), n),
-            node_confirms=_resolve_count(
+            w=resolve_count(_count_or_default(asked.w, w), n),
+            pw=resolve_count(_count_or_default(asked.pw, self.pw), n),
+            dw=resolve_count(_count_or_default(asked.dw, self.dw), n),
+            node_confirms=resolve_count(
                 _count_or_default(asked.node_confirms, self.node_confirms), n
             ),
             sloppy=_flag_or_default(asked.sloppy_quorum, self.sloppy_quorum),
         )
         _check_against_n(n, quorum.w, quorum.pw, quorum.dw, quorum.node_confirms)
+        if self.consistent:
+            self._check_consistent(asked)
+            return replace(quorum, w=max(quorum.w, majority(n)))
         return quorum
+
+    def _check_consistent(self, asked: RequestOptions) -> None:
+        """Refuse the options that would weaken a consistent bucket.
+
+        Its own quorums are raised to a majority instead. They can be lower only if two nodes have
+        changed `n_val` and a quorum at the same time.
+        """
+        n, counts = self.n_val, {"r": asked.r, "w": asked.w, "rw": asked.rw}
+        weak = [
+            name
+            for name, count in counts.items()
+            if count is not None and resolve_count(count, n) < majority(n)
+        ]
+        weak += ["n_val"] * (self._effective_n(asked) < n) + ["sloppy_quorum"] * bool(
+            asked.sloppy_quorum
+        )
+        if weak:
+            raise BadRequest(
+                f"a consistent bucket always asks a majority of its {n} primaries:"
+                f" leave out {' and '.join(weak)}"
+            )
 
 
 def _cache(cache: dict[RequestOptions, _Quorum], asked: RequestOptions, quorum: _Quorum) -> _Quorum:
@@ -225,13 +254,6 @@ def _count_or_default(asked: Count | None, otherwise: Count) -> Count:
 
 def _flag_or_default(asked: bool | None, otherwise: bool) -> bool:
     return otherwise if asked is None else asked
-
-
-def _resolve_count(count: Count, n: int) -> int:
-    """A count as a number of replicas. Like Riak, accepts negative numbers, which mean 0."""
-    if isinstance(count, int):
-        return max(count, 0)
-    return {"one": 1, "quorum": majority(n), "all": n}[count]
 
 
 def _check_against_n(n: int, *counts: int) -> None:

@@ -8,11 +8,12 @@ and returned anyway.
 
 import difflib
 from collections.abc import Callable, Iterable, Mapping
+from typing import cast
 
-from dynamo.core.buckets.eviction import ALLOWED_EVICTION, eviction_errors
+from dynamo.core.buckets.eviction import ALLOWED_EVICTION, Eviction, eviction_errors, eviction_of
 from dynamo.core.cluster.fact_json import to_text
 from dynamo.core.lifetimes import ALLOWED, lifetime_errors
-from dynamo.core.quorum import N_MAX
+from dynamo.core.quorum import N_MAX, majority, resolve_count
 
 COUNT_MAX = 2**31
 """The highest whole number accepted; some clients read them into 32 bits."""
@@ -62,7 +63,10 @@ DEPTH_MAX = 32
 HLL_PRECISION = 14
 """The default of types with datatype `hll`."""
 
-NOT_CONSISTENT = "there is no strong consistency here"
+CONSISTENT_DEFAULTS: Mapping[str, object] = {"allow_mult": False, "sloppy_quorum": False}
+"""Where the defaults of a consistent type differ from those of other types."""
+
+_NOT_IN_CONSISTENT_BUCKETS = ("allow_mult", "last_write_wins", "write_once", "sloppy_quorum")
 
 _SET_AT_CREATION = ("write_once", "consistent")
 
@@ -114,21 +118,41 @@ def contradictions(properties: Mapping[str, object], *, typed: bool) -> dict[str
     if properties["last_write_wins"] and properties["dvv_enabled"]:
         reasons["dvv_enabled"] = "If last_write_wins is true, dvv_enabled must be false"
     if properties.get("consistent"):
-        reasons["consistent"] = NOT_CONSISTENT
+        reasons |= _inconsistencies(properties) if typed else {"consistent": "needs a bucket type"}
     datatype = properties.get("datatype")
     if typed and datatype is not None:
         if not isinstance(datatype, str) or datatype not in DATATYPES:
             reasons["datatype"] = f"{datatype!r:.80} not supported for bucket datatype property"
         elif properties["write_once"]:
             reasons["datatype"] = "Write once buckets must not have datatype defined"
-        if not properties["allow_mult"]:
+        if not (properties["allow_mult"] or properties.get("consistent")):
             reasons["allow_mult"] = "Data Type buckets must be allow_mult=true"
+    return reasons
+
+
+def _inconsistencies(properties: Mapping[str, object]) -> dict[str, str]:
+    """An error for each property with which a consistent bucket could not keep its promise."""
+    reasons = {
+        name: "must be false in a consistent bucket, where a majority orders all writes of a key"
+        for name in _NOT_IN_CONSISTENT_BUCKETS
+        if properties[name]
+    }
+    if properties.get("datatype") is not None:
+        reasons["datatype"] = "a consistent bucket holds only plain objects"
+    if eviction_of(properties) is not Eviction.NONE:
+        reasons["eviction"] = "a consistent bucket loses keys only to deletes and expiry"
+    n_val = cast(int, properties["n_val"])
+    for name in QUORUMS:
+        if resolve_count(cast(int | str, properties[name]), n_val) < majority(n_val):
+            reasons[name] = (
+                f'must be a majority of n_val {n_val} in a consistent bucket: use "quorum"'
+            )
     return reasons
 
 
 def complete_type(given: Mapping[str, object]) -> dict[str, object]:
     """All properties of a bucket type, given the valid ones that its creator set."""
-    made = {**TYPE_DEFAULTS, **given}
+    made = {**TYPE_DEFAULTS, **(CONSISTENT_DEFAULTS if given.get("consistent") else {}), **given}
     if made.get("datatype") == "hll":
         made.setdefault("hll_precision", HLL_PRECISION)
     return made
@@ -171,7 +195,7 @@ def change_errors(
     # Existing contradictions, caused by changes on other nodes or to the type, do not make this
     # change invalid.
     was = contradictions(current, typed=typed)
-    made = contradictions({**current, **new}, typed=typed)
+    made = contradictions({**current, **new, "consistent": current.get("consistent")}, typed=typed)
     made = {name: why for name, why in made.items() if name in new or name not in was}
     forbidden = _forbidden_for_types if typed else _forbidden_for_all
     return made | forbidden(current, good) | own_errors(new) | reasons
@@ -323,6 +347,5 @@ _ALLOWED_VALUES: Mapping[str, str] = {
     "n_val": f"a whole number from 1 to {N_MAX}",
     "sync_on_write": '"backend", "one" or "all"',
     "hll_precision": "a whole number from 4 to 16",
-    "consistent": f"false: {NOT_CONSISTENT}",
     "datatype": f"one of {', '.join(sorted(DATATYPES))}",
 }

@@ -22,6 +22,10 @@ DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(
 
 def misplaced_errors(bucket: Bucket, given: Mapping[str, object]) -> dict[str, str]:
     """An error for each given property that would have no effect on this bucket or type."""
+    if given.get("consistent") is True and bucket.bucket_type == REDIS_TYPE:
+        return {
+            "consistent": "is for plain objects, and Redis databases order their commands anyway"
+        }
     if given.get("linearizable_reads") is not True or bucket in (*DATABASES, (REDIS_TYPE, b"")):
         return {}
     return {"linearizable_reads": "applies only to the buckets 0 to 15 of the type redis"}

@@ -15,7 +15,7 @@ from dynamo.version import VERSION
 
 NAME: Final = LEVEL + b"cluster"
 
-LEVEL_MAX: Final = 5
+LEVEL_MAX: Final = 6
 """The highest level that this program knows."""
 
 _NAMED_MAX: Final = 10

@@ -40,6 +40,7 @@ from dynamo.core.datatypes.operations import (
     ListOperation,
     Look,
     MergeDumped,
+    ObjectOperation,
     Observe,
     Operation,
     Pop,
@@ -159,8 +160,8 @@ class Draft(ListEditor):
                 self._restore(content)
             case Confirm():
                 self._confirm(operation)
-            case MergeDumped():
-                raise BadRequest("a restore is the only operation of its update")
+            case MergeDumped() | ObjectOperation():
+                raise BadRequest(f"{type(operation).__name__} is the only operation of its update")
             case Script():
                 raise AssertionError("a script is run, and applies its commands one by one")
             case _:

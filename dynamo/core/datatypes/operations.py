@@ -11,6 +11,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
+from dynamo.core.conditions import Condition, Mismatch
 from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.hyperloglog import PRECISION_MAX, PRECISION_MIN
 from dynamo.core.datatypes.members.queries import MemberQuery, MemberQueryResult
@@ -18,6 +19,7 @@ from dynamo.core.datatypes.members.queries import Ranks as Ranks
 from dynamo.core.datatypes.members.queries import Scores as Scores
 from dynamo.core.datatypes.versions import DEPTH_MAX, pack, pack_content, unpack_content, unpacker
 from dynamo.core.ids import Actor
+from dynamo.core.values import Conflicts
 
 Path = Annotated[tuple[bytes, ...], Meta(max_length=DEPTH_MAX)]
 
@@ -328,6 +330,55 @@ class Script(_Operation, frozen=True):
     is_early: bool = False
 
 
+class ObjectOperation(_Operation, frozen=True):
+    """The base of operations on plain objects, which need level 6. Result: an `ObjectResult`.
+
+    Each is the only operation of its update. All are for consistent buckets
+    (`core/consistent.py`), except a `ReplaceObject` without `is_ordered`.
+    """
+
+
+class ReadObject(ObjectOperation, frozen=True):
+    """Reads the object."""
+
+
+class ReplaceObject(ObjectOperation, frozen=True):
+    """Replaces the object by an encoded value or tombstone, if a condition holds.
+
+    Attributes:
+        is_ordered: the bucket is consistent, so that the last four fields mean nothing.
+        returns_state: the result has the key's new state.
+        conflicts: the bucket's policy.
+        context: the dots that the client has seen; None if it has sent no context.
+        notfound_ok: of the read before the write, as in `ReadQuorum`.
+        basic_quorum: the same.
+    """
+
+    value: bytes
+    condition: Condition
+    is_ordered: bool
+    returns_state: bool
+    conflicts: Conflicts
+    context: dict[Actor, int] | None
+    notfound_ok: bool
+    basic_quorum: bool
+
+
+class TouchObject(ObjectOperation, frozen=True):
+    """Changes when the object expires, by the cluster's time; None if never."""
+
+    expires_at_ms: Annotated[int, Meta(ge=0, le=2**53)] | None
+
+
+class RestoreObject(ObjectOperation, frozen=True):
+    """Restores the object from its state in a dump. Fields and result as for `MergeDumped`."""
+
+    state: bytes
+    is_own: bool
+    undelete: bool
+    replace: bool
+
+
 Operation: TypeAlias = (
     Look
     | SetText
@@ -358,6 +409,10 @@ Operation: TypeAlias = (
     | RemoveElements
     | KeepElements
     | Rotate
+    | ReadObject
+    | ReplaceObject
+    | TouchObject
+    | RestoreObject
 )
 
 
@@ -432,6 +487,29 @@ class Result(Struct, frozen=True, array_like=True):
         return _unpack_selected(self.packed)[0][1] if self.packed[:1] == _SELECTED_START else None
 
 
+class ObjectResult(Struct, array_like=True):
+    """What an `ObjectOperation` found and did.
+
+    Attributes:
+        existed: the key had a live value before.
+        mismatch: the part of the condition that did not hold, so that nothing was changed.
+        is_from_stand_ins: no primary has answered the read.
+        state: the encoded state to show the client; b"" if there is none, or it is too large.
+    """
+
+    existed: bool
+    mismatch: Mismatch | None = None
+    is_from_stand_ins: bool = False
+    state: bytes = b""
+
+    def packed(self) -> Result:
+        """This as the result of an update. `unpack_object_result` decodes its field `packed`."""
+        return Result(packed=pack(self))
+
+
+unpack_object_result = unpacker(ObjectResult, "the result of an operation on an object")
+
+
 class ReadResult(Struct, frozen=True):
     """The result of reading a key. It is like a `Result`, but its content is already decoded."""
 
@@ -457,6 +535,11 @@ def pack_selected(outline: Content, selected: MemberQueryResult) -> bytes:
     return pack([(pack_content(outline), selected)])
 
 
+def is_consistent(operation: ObjectOperation) -> bool:
+    """Whether the operation is on an object of a consistent bucket."""
+    return type(operation) is not ReplaceObject or operation.is_ordered
+
+
 def touch_from_now(expires_at_ms: int | None, now_ms: int) -> Touch:
     """A `Touch` with the TTL that remains from `now_ms` until `expires_at_ms`."""
     ttl_ms = None if expires_at_ms is None else max(expires_at_ms - now_ms, 1)
@@ -469,7 +552,7 @@ def names_an_instant(operation: Operation) -> bool:
         operation = operation.setting
     if isinstance(operation, SetText | Touch):
         return operation.expires_at_ms is not None
-    return type(operation) in (Script, MergeDumped)
+    return type(operation) in (Script, MergeDumped, RestoreObject)
 
 
 def only_overwrites(operation: Operation) -> bool:
@@ -480,17 +563,29 @@ def only_overwrites(operation: Operation) -> bool:
 
 
 def makes_no_members(operation: Operation) -> bool:
-    """Whether the operation sets a string or increments a whole key, and so adds no members."""
-    return type(operation) is SetText or (type(operation) is AddInteger and not operation.path)
+    """Whether the operation is on a string, a counter or an object, and so adds no members."""
+    return (
+        type(operation) is SetText
+        or (type(operation) is AddInteger and not operation.path)
+        or isinstance(operation, ObjectOperation)
+    )
 
 
 def adds_no_data(operation: Operation) -> bool:
     """Whether the operation only reads, removes, or changes an expiry."""
     removals = Take, Delete, Remove, Trim, Pop, RemoveElements, KeepElements
-    return type(operation) in (Look, CheckVersion, Confirm, Touch, *removals)
+    return type(operation) in (
+        Look,
+        CheckVersion,
+        Confirm,
+        Touch,
+        ReadObject,
+        TouchObject,
+        *removals,
+    )
 
 
-NEVER_DELETING: Final = frozenset({AddInteger, Assign, Add, AddScores, PushElements})
+NEVER_DELETING: Final = frozenset({AddInteger, Assign, Add, AddScores, PushElements, ReadObject})
 """The common operation types that can never delete their key."""
 
 
@@ -504,14 +599,19 @@ def has_one_winner(operation: Operation) -> bool:
     return False
 
 
+_NEVER_GROUPED: Final = frozenset(
+    {CheckVersion, Hold, Restore, MergeDumped, Confirm, *ObjectOperation.__subclasses__()}
+)
+
+
 def can_be_grouped(operations: Iterable[Operation]) -> bool:
     """Whether these operations may share an update with those of other commands.
 
-    They may unless one of them can abort the update, or copies a whole key.
+    They may unless one of them can abort the update, copies a whole key, or is on an object.
     """
     for operation in operations:
         kind = type(operation)
-        if kind in (CheckVersion, Hold, Restore, MergeDumped, Confirm):
+        if kind in _NEVER_GROUPED:
             return False
         if type(operation) is Script and operation.is_early:
             return False

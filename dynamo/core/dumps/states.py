@@ -14,6 +14,7 @@ from dynamo.core.codec import (
     split_single_value,
     stamps_in,
     uncompressed_bytes,
+    version_of,
 )
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import values_of
@@ -135,7 +136,9 @@ def _is_string(encoded: bytes, level: int) -> bool:
     """Whether the one value of a state is a valid Redis string, with one incarnation."""
     if len(encoded) > KEY_ITEMS_MAX:
         return False
-    version = to_version(decode_value(split_single_value(encoded)[1]))
+    if not (value := decode_value(split_single_value(encoded)[1])).datatype_state:
+        return False
+    version = to_version(value)
     if version.level > level or (
         version.stamp and not (level >= 4 and is_plausible(version.stamp))
     ):
@@ -154,6 +157,8 @@ def _check_state(encoded: bytes, level: int) -> None:
             raise CodecError(f"its clock has the counter {counter}")
         if level < 2 and any(map(is_of_level_2, live)):
             raise CodecError("expiry and data types need level 2 (`dynamo cluster upgrade`)")
+        if level < Feature.CONSISTENT_BUCKETS.level and any(map(version_of, live)):
+            raise CodecError("a consistent bucket needs level 6 (`dynamo cluster upgrade`)")
         _check_compression(live, level)
     if not (values := values_of(state)):
         raise CodecError("it has no value")

@@ -13,7 +13,6 @@ from msgspec.json import Decoder
 from dynamo.api.api import Api
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
 from dynamo.api.objects import DeleteResult, ObjectDelete, ObjectPut, PutResult
-from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk import (
     KEYS_MAX,
@@ -32,9 +31,11 @@ from dynamo.core.bulk import (
 from dynamo.core.codec import decode_context
 from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.core.siblings import Context
+from dynamo.core.views import ObjectView
 from dynamo.errors import (
     BadRequest,
     CodecError,
+    ConditionFailed,
     DynamoError,
     QuorumError,
     RequestError,
@@ -163,7 +164,8 @@ def render_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read:
     # `definite` and `acks` for that.
     reply = reply_to(error, "GET")
     result.status = reply.status
-    result.error = reply.body.decode("utf-8", "replace").strip()
+    is_html = isinstance(error, ConditionFailed)
+    result.error = str(error) if is_html else reply.body.decode("utf-8", "replace").strip()
     result.definite = is_read or error.definite
     if isinstance(error, TooManyRequests):
         result.retry_after_s = round(error.retry_after_s, 3)

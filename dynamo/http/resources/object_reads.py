@@ -7,8 +7,9 @@ from msgspec.structs import replace
 
 from dynamo.api.api import Api
 from dynamo.api.objects import Trace
-from dynamo.api.views import ObjectView
+from dynamo.core.conditions import vtag
 from dynamo.core.ids import Key
+from dynamo.core.views import ObjectView
 from dynamo.http.negotiation import (
     GZIP_TAG,
     NOT_MODIFIED,
@@ -24,7 +25,7 @@ from dynamo.http.negotiation import (
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.pending import render_when_done
-from dynamo.http.render import DRAWN_BITS, random_name, ttl_line, vtag
+from dynamo.http.render import DRAWN_BITS, random_name, ttl_line
 from dynamo.http.reply import (
     NO_PATH,
     NOT_ACCEPTABLE,
@@ -39,7 +40,6 @@ from dynamo.http.reply import (
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
     context_line,
-    resource_state_of,
     siblings_reply,
     single_value_lines,
     with_datatype_rendered,
@@ -110,7 +110,7 @@ class ObjectReads:
             )
         ):
             return refusal
-        part = byte_range(wanted_range(headers, resource_state_of(view).tag), len(value.body))
+        part = byte_range(wanted_range(headers, view.as_resource().tag), len(value.body))
         if part is None or request.method != "GET":  # `Range` applies only to GET (RFC 9110, 14.2)
             return HttpReply(200, head, value.body)
         start, end = part
@@ -132,10 +132,8 @@ class ObjectReads:
     def _precondition_reply(
         self, request: HttpRequest, view: ObjectView, vary: str
     ) -> HttpReply | None:
-        current = resource_state_of(view)
-        status = precondition_status(
-            request.headers, current, now_ms=self._api.wall_ms(), reading=True
-        )
+        current = view.as_resource()
+        status = precondition_status(request.headers, current, now_ms=self._api.wall_ms())
         if status is None:
             return None
         if status == NOT_MODIFIED:

@@ -1,25 +1,22 @@
-"""An object in HTTP: its ETag, its header lines, and the answer with all siblings."""
+"""An object in HTTP: its header lines, and the answer with all siblings."""
 
 from binascii import b2a_base64
 
 from msgspec.structs import replace
 
-from dynamo.api.views import ObjectView
 from dynamo.core.bulk import BYTES_MAX, sibling_of, to_json
-from dynamo.core.codec import encoded_context_of
+from dynamo.core.conditions import vtag
 from dynamo.core.datatypes.as_objects import rendered
 from dynamo.core.values import value_bytes
-from dynamo.http.negotiation import ResourceState
+from dynamo.core.views import ObjectView
 from dynamo.http.paths import PathNames
 from dynamo.http.render import (
     http_date,
     index_lines,
     siblings_multipart,
-    siblings_tag,
     siblings_text,
     ttl_line,
     value_lines,
-    vtag,
 )
 from dynamo.http.reply import JSON, PLAIN, VARY_SIBLINGS, HttpReply, text
 
@@ -43,20 +40,6 @@ def with_datatype_rendered(view: ObjectView) -> ObjectView:
     return replace(view, values=values)
 
 
-def resource_state_of(view: ObjectView) -> ResourceState:
-    """The ETag and time for `If-...` headers: of the single value, or of all siblings together."""
-    if not view.exists:
-        return ResourceState(False, "", 0)
-    if len(view.values) == 1:
-        dot, value = view.values[0]
-        return ResourceState(True, vtag(dot), value.modified_at_ms)
-    newest_ms = max(value.modified_at_ms for _, value in view.values)
-    # The ETag includes the count of expired values, since expiry changes the response but not the
-    # context. It uses the context without the key's hash, so an upgrade does not change the ETag.
-    tag = siblings_tag(encoded_context_of(view.state) + bytes(view.expired))
-    return ResourceState(True, tag, newest_ms)
-
-
 def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str) -> HttpReply:
     """The answer with all siblings.
 
@@ -66,7 +49,7 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
         form: `text/plain` for their tags, `multipart/mixed` or `application/json` for the values.
         boundary: between the parts of `multipart/mixed`.
     """
-    current = resource_state_of(view)
+    current = view.as_resource()
     lines = version_lines(view, current.tag, current.modified_at_ms) + VARY_SIBLINGS
     if form == "text/plain":
         return HttpReply(300, PLAIN + lines, siblings_text(dot for dot, _ in view.values))

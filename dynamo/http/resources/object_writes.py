@@ -1,4 +1,4 @@
-"""PUT, POST, DELETE and touch of an object. A write with conditions reads the object first."""
+"""PUT, POST, DELETE and touch of an object."""
 
 import asyncio
 from collections.abc import Awaitable
@@ -9,22 +9,21 @@ from msgspec.structs import replace
 
 from dynamo.api.api import Api
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
-from dynamo.api.objects import ConditionFailed, PutResult, Trace
-from dynamo.api.views import ObjectView
+from dynamo.api.objects import PutResult, Trace
+from dynamo.core.conditions import Condition
 from dynamo.core.ids import Key
 from dynamo.core.siblings import Context
+from dynamo.core.views import ObjectView
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.negotiation import choose, form_for, guards_write, precondition_status
+from dynamo.http.negotiation import choose, form_for, guards_write, parse_condition
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import PathNames
-from dynamo.http.pending import PendingReply
+from dynamo.http.pending import render_when_done
 from dynamo.http.render import DRAWN_BITS, location, random_name, ttl_line
 from dynamo.http.reply import (
-    CONFLICT,
     DELETED,
     NOT_ACCEPTABLE,
     NOT_FOUND,
-    PRECONDITION_FAILED,
     VARY,
     HttpReply,
     as_awaitable,
@@ -33,7 +32,6 @@ from dynamo.http.reply import (
 )
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
-    resource_state_of,
     siblings_reply,
     single_value_lines,
     with_datatype_rendered,
@@ -96,7 +94,7 @@ class ObjectWrites:
             if isinstance(body, HttpReply):
                 return as_awaitable(body)
             at = target if target.key else replace(target, key=self._random_name().encode())
-            key_request = api.objects.put(
+            work = api.objects.put(
                 Key(at.bucket_type, at.bucket, at.key),
                 described.value(body, links, api.wall_ms()),
                 context,
@@ -105,32 +103,28 @@ class ObjectWrites:
                 trace,
                 wanted.session,
                 return_object=wanted.return_body,
+                condition=condition,
             )
-            return PendingReply(key_request, partial(self._answer, request, at, at is not target))
+            return render_when_done(work, partial(self._answer, request, at, at is not target))
 
         timeout_s = wanted.within_s(api.config.request_timeout_s)
-        has_conditions = (
-            bool(target.key) and request.method in request.derived[_conditional_methods]
-        )
-        is_ready = storing.has_media_type and not has_conditions
-        if is_ready and (body := self._bodies.read_if_complete(request)) is not None:
+        has_conditions = target.key and request.method in request.derived[_conditional_methods]
+        condition = _condition_for(request) if has_conditions else None
+        if storing.has_media_type and (body := self._bodies.read_if_complete(request)) is not None:
             return put(body, timeout_s)
 
         async def later(timeout_s: float) -> HttpReply:
-            by_stand_ins = False
-            if has_conditions:
-                refusal, timeout_s, by_stand_ins = await self._check_conditions(
-                    request, target, wanted, timeout_s, trace
+            if condition is not None:  # spares the client a body that would be refused
+                key = Key(target.bucket_type, target.bucket, target.key)
+                timeout_s = await api.objects.require_condition(
+                    key, condition, wanted.asked, timeout_s, trace, wanted.session
                 )
-                if refusal is not None:
-                    return refusal
             if not storing.has_media_type:
                 media_type = request.headers["Content-Type"].partition(";")[0]
                 return text(
                     415, f'"{media_type}" is not a valid media type for the Content-type header.\n'
                 )
-            reply = await put(*await self._read_body(request, wanted, timeout_s))
-            return with_stand_in_header(reply, by_stand_ins)
+            return await put(*await self._read_body(request, wanted, timeout_s))
 
         return later(timeout_s)
 
@@ -183,51 +177,15 @@ class ObjectWrites:
         api = self._api
         api.buckets.properties(target.bucket_type, target.bucket).delete_quorums(wanted.asked)
         timeout_s = wanted.within_s(api.config.request_timeout_s)
-        if request.method in request.derived[_conditional_methods]:
-            refusal, timeout_s, _ = await self._check_conditions(
-                request, target, wanted, timeout_s, trace
-            )
-            if refusal is not None:
-                return refusal
+        has_conditions = request.method in request.derived[_conditional_methods]
+        condition = _condition_for(request) if has_conditions else None
         key = Key(target.bucket_type, target.bucket, target.key)
         deleted = await api.objects.delete(
-            key, context, wanted.asked, timeout_s, trace, wanted.session
+            key, context, wanted.asked, timeout_s, trace, wanted.session, condition=condition
         )
         # With a context the answer is never 404, which would claim that the key is absent.
         reply = DELETED if deleted.was_there or context is not None else NOT_FOUND
         return with_stand_in_header(reply, deleted.is_from_stand_ins)
-
-    async def _check_conditions(
-        self,
-        request: HttpRequest,
-        target: PathNames,
-        wanted: Parameters,
-        timeout_s: float,
-        trace: Trace | None,
-    ) -> tuple[HttpReply | None, float, bool]:
-        """Check a write's conditions.
-
-        Returns the error response or None, the seconds left, and whether the key seems absent
-        although only stand-ins answered.
-        """
-        key, now_ms = Key(target.bucket_type, target.bucket, target.key), self._api.wall_ms
-        by_stand_ins = False
-
-        def holds(view: ObjectView) -> bool:
-            nonlocal by_stand_ins
-            by_stand_ins = view.is_from_stand_ins and not view.exists
-            return not _is_modified(request, key, view) and not precondition_status(
-                request.headers, resource_state_of(view), now_ms=now_ms(), reading=False
-            )
-
-        try:
-            left_s = await self._api.objects.require_condition(
-                key, holds, wanted.asked, timeout_s, trace, wanted.session
-            )
-        except ConditionFailed as failed:
-            refusal = CONFLICT if _is_modified(request, key, failed.view) else PRECONDITION_FAILED
-            return with_stand_in_header(refusal, failed.view.is_from_stand_ins), 0.0, by_stand_ins
-        return None, left_s, by_stand_ins
 
     async def _read_body(
         self, request: HttpRequest, wanted: Parameters, timeout_s: float
@@ -262,7 +220,9 @@ def _conditional_methods(headers: Headers) -> tuple[str, ...]:
     return ("PUT",) if IF_NOT_MODIFIED in headers else ()
 
 
-def _is_modified(request: HttpRequest, key: Key, view: ObjectView) -> bool:
-    """Whether the header `X-Riak-If-Not-Modified` of a PUT names another version."""
+def _condition_for(request: HttpRequest) -> Condition:
+    """The condition of a write that has one. Only a PUT can have `X-Riak-If-Not-Modified`."""
     expected = context_of(request.headers, IF_NOT_MODIFIED) if request.method == "PUT" else None
-    return expected is not None and (is_foreign(expected, key) or not view.is_version(expected))
+    if expected is None:
+        return parse_condition(request.headers)
+    return replace(parse_condition(request.headers), if_not_modified=expected)

@@ -21,7 +21,8 @@ from dynamo.api.api import Api
 from dynamo.api.objects import Trace
 from dynamo.core.ids import Key
 from dynamo.core.receipts import encode_receipt
-from dynamo.errors import DynamoError
+from dynamo.errors import ConditionFailed, DynamoError
+from dynamo.http.failures import reply_to
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import NO_PARAMETERS, Parameters, parse_parameters
 from dynamo.http.paths import PathNames
@@ -95,7 +96,10 @@ class ObjectHandlers:
     ) -> HttpReply:
         """Call `handle` with the request's session, and add the updated token to the reply."""
         session = self._api.objects.session(request.headers[SESSION])
-        reply = await handle(request, target, replace(wanted, session=session), trace)
+        try:
+            reply = await handle(request, target, replace(wanted, session=session), trace)
+        except ConditionFailed as failed:  # that is a read, which advances the session
+            reply = reply_to(failed, request.method)
         return reply._replace(head=f"{reply.head}{SESSION}: {session.token()}\r\n")
 
     def _run_with_request_id(

@@ -41,6 +41,8 @@ from dynamo.node.extensions.updates.emptied import EmptiedKeys
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder
 from dynamo.node.extensions.updates.groups import UpdateGroups
 from dynamo.node.extensions.updates.hooks import ExtensionHooks
+from dynamo.node.extensions.updates.object_requests import ObjectRequests
+from dynamo.node.extensions.updates.objects import ObjectUpdater
 from dynamo.node.extensions.updates.script_runner import ScriptRunner
 from dynamo.node.extensions.updates.update import UpdateSteps
 from dynamo.node.extensions.updates.updater import Updater
@@ -228,6 +230,7 @@ class Assembly(Foundation, ABC):
         contexts = ContextExpander(ctx.me, self.stores.known, senders.send)
         puts = PutSteps(ctx, view, batcher, writer, contexts)
         groups = UpdateGroups(ctx, view, batcher, observers)
+        objects = ObjectUpdater(self._versions, ctx.config.siblings_bytes_max)
         updates = UpdateSteps(
             view,
             time,
@@ -235,15 +238,16 @@ class Assembly(Foundation, ABC):
             terms,
             batcher.begin,
             groups,
-            UpdateForwarder(ctx, view, senders.epochs, terms, batcher.forwarder),
+            UpdateForwarder(ctx, view, senders, terms, batcher.forwarder),
             reader,
-            Updater(ctx, view, time, replica, modes, terms, forests, self.script_runner),
+            Updater(ctx, view, time, replica, modes, terms, forests, self.script_runner, objects),
             writer,
             UpdateWriter(ctx, writer, forests, chunks, self._space),
         )
         self.coordinator = DataTypeCoordinator(
             ctx, view, time, modes, batcher, writer, puts, updates, groups, observers
         )
+        self.object_requests = ObjectRequests(ctx, view, self.coordinator, observers)
         self.forwarded = ForwardedWrites(ctx, (puts, updates), self._is_serving)
 
     def _build_listings_and_dumps(self) -> None:

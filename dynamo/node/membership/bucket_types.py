@@ -85,7 +85,7 @@ class BucketTypes(Part):
         Raises:
             BadRequest: the type is not valid or is active, there are too many types, or another
                 node created it again meanwhile.
-            LevelTooLow: it has a TTL at level 1.
+            LevelTooLow: it has a TTL at level 1, or is consistent below level 6.
             NotReady: this node is activating the type.
             OutcomeUnknown: the type was created again, but another node may be activating the old
                 version; or the type is not on this node's disk yet.
@@ -95,6 +95,8 @@ class BucketTypes(Part):
         fact = registry.creation_fact(name, {**self._type_defaults, **given}, self._view.me)
         if lifetime_of(given).ttl_s:
             self._view.require(Feature.EXPIRY)
+        if decode_type(fact).given.get("consistent"):
+            self._view.require(Feature.CONSISTENT_BUCKETS)
         self._check_not_activating(fact)
         await self._publisher.publish(fact)
         if is_anew:

@@ -16,6 +16,7 @@ from dataclasses import replace
 from chaos.simulation.process import ProcessDied
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.codec import decode_context
+from dynamo.core.conditions import ONLY_CREATES
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Remove, Update
 from dynamo.core.ids import Bucket, Key
@@ -113,7 +114,7 @@ class UnseenClients(FeatureClients):
 
     async def _create(self, api, name):
         key = Key(*NEWEST, name)
-        await api.objects.require_condition(key, lambda view: not view.exists, *USUAL)
+        await api.objects.require_condition(key, ONLY_CREATES, *USUAL)
         await api.objects.put(key, Value(body=b"new", modified_at_ms=api.wall_ms()), None, *USUAL)
 
     async def _misuse(self, api, name):

@@ -12,13 +12,13 @@ from chaos.checkers.recordings.values import incompressible
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World
 from dynamo.api.objects import DeleteResult, ObjectDelete, ObjectPut, PutResult
-from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.compression import BODY_BYTES_MIN
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
+from dynamo.core.views import ObjectView
 from dynamo.errors import BadRequest, DynamoError
 from tests.simulation.support.acknowledged import (
     check_copies,

@@ -21,10 +21,11 @@ from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World
 from dynamo.api.api import Api
 from dynamo.api.objects import DeleteResult, Objects, PutResult
-from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.conditions import Condition
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.views import ObjectView
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import Listeners, Seen, key_of, overheard
 from tests.simulation.support.history import History
@@ -195,7 +196,7 @@ class Client:
             objects, left_s, value = api.objects, timeout_s, put.value
             if is_conditional:
                 left_s = await objects.require_condition(
-                    key_of(key), lambda view: view.is_version(seen.context), terms.to_read, left_s
+                    key_of(key), Condition(if_not_modified=seen.context), terms.to_read, left_s
                 )
             else:
                 value = replace(value, modified_at_ms=api.wall_ms())

@@ -5,8 +5,7 @@ import random
 
 import pytest
 
-from dynamo.api import views
-from dynamo.core import conflicts, touches
+from dynamo.core import conflicts, touches, views
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.deaths import death_ms, is_dead
 from dynamo.core.expiry import expired_dots, values_of

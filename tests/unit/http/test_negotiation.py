@@ -3,10 +3,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from multidict import CIMultiDict
 
+from dynamo.core.conditions import ResourceState, find_mismatch
 from dynamo.http.negotiation import (
     FAILED,
     NOT_MODIFIED,
-    ResourceState,
     accepts_gzip,
     accepts_no_coding,
     byte_range,
@@ -14,6 +14,7 @@ from dynamo.http.negotiation import (
     choose,
     guards_write,
     has_read_conditions,
+    parse_condition,
     precondition_status,
     seconds_of,
 )
@@ -132,6 +133,10 @@ def test_a_stored_charset_must_be_admitted(accepted, content_type, admitted):
 # -- conditions ----------------------------------------------------------------------------------
 
 
+def _write_status(headers, current):
+    return find_mismatch(parse_condition(headers), current) and FAILED
+
+
 def _date(minutes):
     return http_date(THERE.modified_at_ms + minutes * 60_000)
 
@@ -167,8 +172,8 @@ def _date(minutes):
 )
 def test_conditions_on_what_is_there(headers, read, write):
     given_headers = CIMultiDict(headers)
-    assert precondition_status(given_headers, THERE, now_ms=NOW_MS, reading=True) == read
-    assert precondition_status(given_headers, THERE, now_ms=NOW_MS, reading=False) == write
+    assert precondition_status(given_headers, THERE, now_ms=NOW_MS) == read
+    assert _write_status(given_headers, THERE) == write
     assert has_read_conditions(given_headers) or read is None
     assert guards_write(given_headers) or write is None
 
@@ -185,7 +190,7 @@ def test_conditions_on_what_is_there(headers, read, write):
     ],
 )
 def test_conditions_on_what_is_not_there(headers, failed):
-    assert precondition_status(CIMultiDict(headers), GONE, now_ms=NOW_MS, reading=False) == failed
+    assert _write_status(CIMultiDict(headers), GONE) == failed
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from dynamo.client.headers import read_value, write_headers
 from dynamo.client.multipart import split_parts
+from dynamo.core.conditions import siblings_tag, vtag
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.values import Value
 from dynamo.http.paths import PathNames, PathStyle
@@ -17,10 +18,8 @@ from dynamo.http.render import (
     index_lines,
     link_line,
     siblings_multipart,
-    siblings_tag,
     siblings_text,
     value_lines,
-    vtag,
 )
 
 A = Dot(Actor(b"actor__a"), 1)

@@ -7,7 +7,7 @@ without it.
 
 A data type is restored by an update instead if its key is in an ordered (linearizable) database, so
 that no other write comes between reading the key and restoring it. The same goes for large
-collections whose members must be compared.
+collections whose members must be compared, and for every key of a consistent bucket.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.codec import clock_of
-from dynamo.core.datatypes.operations import MergeDumped, Update
+from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
 from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.dumps.states import DumpedState
 from dynamo.core.features import Feature
@@ -53,6 +53,7 @@ class _RestoreGroup(NamedTuple):
     reachable: Sequence[NodeId]
     read: ReadQuorum
     is_ordered: bool
+    is_consistent: bool
 
 
 class DumpRestorer:
@@ -100,7 +101,7 @@ class DumpRestorer:
             found = await self._replica_client.read(list(groups), nodes.__getitem__, epoch)
             now_ms = self._cluster_ms()
             lacking: dict[NodeId, dict[bytes, bytes]] = defaultdict(dict)
-            updates: list[tuple[bytes, MergeDumped]] = []
+            updates: list[tuple[bytes, MergeDumped | RestoreObject]] = []
             for copies in found:
                 key, group = copies.key, groups[copies.key]
                 _require_quorum(group, copies.clocks, {})
@@ -115,10 +116,9 @@ class DumpRestorer:
                     replace=replace,
                 )
                 outcomes[key] = outcome
-                if self._needs_update(group, states[key], copies, outcome):
-                    updates.append(
-                        (key, MergeDumped(states[key].encoded, may_run, undelete, replace))
-                    )
+                if group.is_consistent or self._needs_update(group, states[key], copies, outcome):
+                    kind = RestoreObject if group.is_consistent else MergeDumped
+                    updates.append((key, kind(states[key].encoded, may_run, undelete, replace)))
                     continue
                 clock = clock_of(state)
                 for node in group.reachable if state else ():
@@ -148,7 +148,9 @@ class DumpRestorer:
         )
 
     async def _restore_by_updates(
-        self, operations: Mapping[bytes, MergeDumped], groups: Mapping[bytes, _RestoreGroup]
+        self,
+        operations: Mapping[bytes, MergeDumped | RestoreObject],
+        groups: Mapping[bytes, _RestoreGroup],
     ) -> dict[bytes, Outcome]:
         requests = [
             self._update(
@@ -182,6 +184,8 @@ class DumpRestorer:
         properties = self._view.properties.of((bucket_type, bucket))
         if properties is None:
             raise UnknownBucketType(bucket_type)
+        if properties.consistent:
+            self._view.require(Feature.CONSISTENT_BUCKETS)
         quorum = dataclasses.replace(properties.write_quorum(), sloppy=False)
         route = self._view.route(key, quorum.n, sloppy=False)
         quick = [slot for slot in route.slots if slot.node not in self._view.lagging]
@@ -191,7 +195,13 @@ class DumpRestorer:
         read = dataclasses.replace(properties.read_quorum(), sloppy=False)
         is_ordered = (bucket_type, bucket) in self._modes.ordered
         return _RestoreGroup(
-            properties.conflicts, quorum, route.preference, nodes, read, is_ordered
+            properties.conflicts,
+            quorum,
+            route.preference,
+            nodes,
+            read,
+            is_ordered,
+            properties.consistent,
         )
 
     async def _store(

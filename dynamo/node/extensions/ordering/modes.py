@@ -6,11 +6,17 @@ from typing import Final
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.cluster.facts import LEVEL, PROPERTIES, REGIONS, TYPE, Fact
-from dynamo.core.datatypes.operations import Update, has_one_winner, only_overwrites
+from dynamo.core.datatypes.operations import (
+    ObjectOperation,
+    Update,
+    has_one_winner,
+    is_consistent,
+    only_overwrites,
+)
 from dynamo.core.features import Feature
 from dynamo.core.ids import Key, encode_bucket
 from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities
-from dynamo.errors import QuorumTooLarge
+from dynamo.errors import BadRequest, QuorumTooLarge
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.storage.level_lock import LevelLock
 from dynamo.storage.objects import ObjectStore
@@ -27,7 +33,7 @@ class UpdateMode(enum.Enum):
             term, which keeps it from succeeding concurrently with an ordered update while a new
             feature level or new bucket properties spread through the cluster.
         OVERWRITE: a plain SET in an ordered (linearizable) database.
-        ORDERED: any other update in an ordered database.
+        ORDERED: any other update in an ordered database, and each in a consistent bucket.
     """
 
     MERGE = False, False
@@ -57,10 +63,23 @@ class UpdateModes:
         self._renew_actor = objects.minter.renew
         self.ordered: dict[tuple[bytes, bytes], Properties] = {}
         self.linearizable: set[tuple[bytes, bytes]] = set()
+        self._consistent_types = view.properties.consistent_types()
         view.on_change.append(self._on_fact)
 
     def of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
-        """The mode of an update with these quorums."""
+        """The mode of an update with these quorums.
+
+        Raises:
+            BadRequest: the update cannot keep the promise of a consistent bucket.
+        """
+        # The operation decides, since a coordinator may not have heard of the bucket's type yet.
+        for only in update.operations[:1]:
+            if isinstance(only, ObjectOperation) and is_consistent(only):
+                if not are_majorities(read, write):
+                    raise BadRequest("a consistent bucket needs strict majority quorums")
+                return UpdateMode.ORDERED
+        if key.bucket_type in self._consistent_types:
+            raise BadRequest("a consistent bucket holds only plain objects, and no data types")
         bucket = key[:2]
         if bucket in self.ordered and are_majorities(read, write):
             overwrites = all(map(only_overwrites, update.operations))
@@ -81,6 +100,7 @@ class UpdateModes:
         if fact.name[:1] not in (LEVEL, PROPERTIES, TYPE, REGIONS):
             return
         view, before = self._view, self.ordered
+        self._consistent_types = view.properties.consistent_types()
         known = {one: its for one in DATABASES if (its := view.properties.of(one)) is not None}
         self.linearizable = {one for one, its in known.items() if its.linearizable_reads}
         self.ordered = {

@@ -10,6 +10,7 @@ from dynamo.core.conflicts import is_live, visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.operations import (
     Delete,
+    ObjectOperation,
     Result,
     Update,
     is_claim,
@@ -153,6 +154,9 @@ class DataTypeCoordinator(Coordinator):
             steps=self._update_steps,
             change=update,
         )
+        if update.operations and isinstance(first := update.operations[0], ObjectOperation):
+            request.object_operation, needs_first_primary = first, True
+            request.probes_coordinator = write.sloppy
         request.mode = modes.of(key, update, read, write)
         request.needs_first_primary = needs_first_primary or request.mode.needs_term
         request.known = session.covering_context(encoded, {}) if session else None

@@ -5,25 +5,36 @@ another primary. Otherwise two coordinators would keep preempting each other wit
 the primaries A, B, C and the link from B to A cut, B sends through C. B begins a term itself only
 if no node can relay the update. A relay only forwards to primaries that rank before the sender, so
 an update cannot circle.
+
+A conditional put or delete with sloppy quorums goes to the first primary that answers, or else to
+the first stand-in. Once it is sent it cannot be offered to another node, which might apply it a
+second time. So the nodes are probed first, and a split that is not noticed yet refuses nothing.
 """
 
 from contextlib import suppress
 from functools import partial
 from itertools import dropwhile, takewhile
+from typing import Final
 
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.ring import Route, Slot
 from dynamo.core.codec import encode_context
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import NodeId
-from dynamo.errors import BadRequest, NotReady, Outranked, PlacementPassed, QuorumError
+from dynamo.errors import BadRequest, DynamoError, NotReady, Outranked, PlacementPassed, QuorumError
+from dynamo.node.calls import fan_out
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.ordering.terms import Terms
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.peers.epochs import Epochs
+from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.phases import QUEUED
 from dynamo.node.requests.writes.forwarder import WriteForwarder, coordinators_before
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.messages.replicas import ForwardUpdate
+
+PROBE_S_MAX: Final = 1.0
+"""A node that does not answer within this time, or a third of the time left, is passed over."""
 
 
 def to_message(
@@ -44,13 +55,14 @@ class UpdateForwarder:
         self,
         ctx: NodeContext,
         view: ClusterView,
-        epochs: Epochs,
+        senders: Senders,
         terms: Terms,
         forwarder: WriteForwarder,
     ) -> None:
         self._ctx = ctx
         self._view = view
-        self._epochs = epochs
+        self._epochs = senders.epochs
+        self._send = senders.send
         self._terms = terms
         self._forwarder = forwarder
 
@@ -61,12 +73,31 @@ class UpdateForwarder:
         bytes_max, quorum = self._ctx.config.siblings_bytes_max, request.write
         if request.phase is QUEUED and (size := len(pack(request.change))) > bytes_max:
             raise BadRequest(f"the update has {size} bytes, the most is {bytes_max}")
+        if request.probes_coordinator:
+            route = await self._without_silent_nodes(route, request.deadline_s)
         if await self._forwarder.forward(request, route):
             return True
         would_outbid = request.mode.needs_term and self._terms.current_term(request.encoded) is None
         return would_outbid and await self._forward_via_relay(
             request, self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
         )
+
+    async def _without_silent_nodes(self, route: Route, deadline_s: float) -> Route:
+        """The route from its first node that answers, with stand-ins in the role of primaries."""
+        me, newcomers = self._ctx.me, route.preference.newcomers
+        slots = sorted(route.slots, key=lambda slot: slot.stands_in_for is not None)
+        earlier = [*takewhile(me.__ne__, (node for node, _ in slots if node not in newcomers))]
+        failed, answered = set[NodeId](), set[NodeId]()
+
+        def is_decided(node: NodeId, reply: Done | DynamoError) -> bool:
+            (failed if isinstance(reply, DynamoError) else answered).add(node)
+            return next((one for one in earlier if one not in failed), None) in answered
+
+        timeout_s = min(PROBE_S_MAX, max(deadline_s - self._ctx.clock_s(), 0.0) / 3)
+        await fan_out(self._send, [(node, Heartbeat()) for node in earlier], timeout_s, is_decided)
+        candidates = [Slot(node, None) for node in earlier if node not in failed]
+        own = [slot for slot in slots if slot.node == me]
+        return Route((*candidates, *own), route.preference, route.epoch)
 
     async def _forward_via_relay(self, request: AnyUpdateRequest, route: Route) -> bool:
         """Send an update to unreachable primaries that rank before this node, via later primaries.

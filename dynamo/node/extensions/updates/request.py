@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 from msgspec import field
 
-from dynamo.core.datatypes.operations import Hold, MergeDumped, Result, Update
+from dynamo.core.datatypes.operations import Hold, MergeDumped, ObjectOperation, Result, Update
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Context, DottedVersionVector, Siblings
@@ -35,7 +35,7 @@ class UpdateAttempt(WriteAttempt):
             new chunks. Raises `OutOfSpace`.
         updated: the outcome of applying the update.
         minted_by: the actor in the dot of the new version; None if nothing changed.
-        is_final: the update changed nothing, and a majority holds the state that it read.
+        is_final: the update changed nothing, and need not send the state that it read.
     """
 
     # Set on the way to ROUTED.
@@ -55,10 +55,11 @@ class UpdateAttempt(WriteAttempt):
 
 
 class UpdateRequest(WriteRequest[_T], kw_only=True):
-    """An update of a data type.
+    """An update of a data type, or of a plain object.
 
     Attributes:
         mode: whether the update is linearizable, or is merged with concurrent updates.
+        object_operation: its operation, if that is on a plain object (`objects.py`).
         known: what the client's session has seen of the key before.
         members: the updates that it combines, if it is a group made by this node (`groups.py`).
         is_pipeline: its members are pipelined commands of one client, not started individually.
@@ -70,6 +71,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
 
     change: Update
     mode: UpdateMode = UpdateMode.MERGE
+    object_operation: ObjectOperation | None = None
     known: Context | None = None
     members: Sequence["UpdateRequest[Any]"] = ()
     is_pipeline: bool = False

@@ -2,7 +2,8 @@
 
 In an ordered (linearizable) Redis database, `ordered.py` adds a ballot to step 2 and a stamp to
 step 3, and steps 5 and 6 are not needed. Several commands on a key may take the steps together
-(`groups.py`).
+(`groups.py`). A conditional put or delete, and each request in a consistent bucket, is an update
+too (`objects.py`).
 
 1. A primary coordinates. With `needs_first_primary` it is the first reachable primary, even if this
    node is a primary too. One node then applies the key's updates, so their results follow from each
@@ -36,7 +37,7 @@ from dynamo.core.chunks.forest import Unfinished
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_clock, decode_context
-from dynamo.core.datatypes.operations import GroupUpdate, Restore, Result, Update
+from dynamo.core.datatypes.operations import GroupUpdate, ObjectOperation, Restore, Result, Update
 from dynamo.core.datatypes.versions import pack, unpacker
 from dynamo.core.features import Feature
 from dynamo.core.ids import Key, NodeId
@@ -165,7 +166,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         return len(pack(request.change))
 
     def may_skip_overloaded(self, request: AnyUpdateRequest) -> bool:
-        return not request.mode.needs_term
+        return not request.mode.needs_term and request.object_operation is None
 
     to_message = staticmethod(to_message)
 
@@ -181,6 +182,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         request.known = decode_context(message.known) if message.known else None
         read = _read_quorum(quorum.n, message.r, message.pr, quorum.sloppy)
         request.read, request.write = quorums_for(update, read, quorum)
+        if update.operations and isinstance(first := update.operations[0], ObjectOperation):
+            request.object_operation = first
         request.mode = self._modes.of(key, update, request.read, request.write)
         request.needs_first_primary = request.mode.needs_term
         return request
@@ -236,7 +239,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     def may_retry_after_flush(self, request: AnyUpdateRequest) -> bool:
         if request.members:  # a group is not retried; each of its members is
             return False
-        if not request.mode.is_stamped or self._view.level < Feature.FLUSH_WITHOUT_REPLAY.level:
+        is_decided = request.mode.is_stamped or request.object_operation is not None
+        if not is_decided or self._view.level < Feature.FLUSH_WITHOUT_REPLAY.level:
             return True
         copies_flushed_key = Restore in map(type, request.change.operations)
         return getattr(request.error, "definite", False) and not copies_flushed_key
@@ -280,6 +284,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         if attempt.term is not None and updated.is_stamped:
             attempt.term.last_stamps[request.encoded] = attempt.write_condition
         if not attempt.written or attempt.is_final:
+            if request.trace is not None:
+                request.trace.cancel_write()
             return NextStep.ANSWER
         return FallbackReason.CLAIM if updated.has_won else NextStep.SEND
 

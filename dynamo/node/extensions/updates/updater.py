@@ -18,6 +18,7 @@ from dynamo.core.datatypes.operations import (
     Delete,
     GroupUpdate,
     Remove,
+    ReplaceObject,
     Update,
     has_one_winner,
     makes_no_members,
@@ -35,6 +36,7 @@ from dynamo.node.extensions.collections.forests import KeyForests
 from dynamo.node.extensions.ordering.modes import UpdateMode, UpdateModes
 from dynamo.node.extensions.ordering.terms import Terms
 from dynamo.node.extensions.updates import ordered
+from dynamo.node.extensions.updates.objects import ObjectUpdater
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
 from dynamo.node.extensions.updates.script_runner import ScriptRunner
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -51,11 +53,19 @@ def quorums_for(
     update: Update, read: ReadQuorum, write: WriteQuorum
 ) -> tuple[ReadQuorum, WriteQuorum]:
     """The quorums that an update needs, given those that its client has asked for."""
+    for only in update.operations[:1]:
+        if type(only) is ReplaceObject and not only.is_ordered:  # it reads as a get does
+            return _as_get(read, only.notfound_ok, only.basic_quorum), write
     if any(map(has_one_winner, update.operations)):
         read, write = _with_majorities(read, write)
     if read.sloppy or not read.notfound_ok:
         read = _for_update(read)
     return read, write
+
+
+@lru_cache(maxsize=64)
+def _as_get(read: ReadQuorum, notfound_ok: bool, basic_quorum: bool) -> ReadQuorum:
+    return replace(read, notfound_ok=notfound_ok, basic_quorum=basic_quorum)
 
 
 @lru_cache(maxsize=64)
@@ -95,6 +105,7 @@ class Updater:
         terms: Terms,
         forests: KeyForests,
         scripts: ScriptRunner,
+        objects: ObjectUpdater,
     ) -> None:
         self._clock_s = ctx.clock_s
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
@@ -106,6 +117,7 @@ class Updater:
         self._terms = terms
         self._forests = forests
         self._scripts = scripts
+        self._objects = objects
         self._last_read_s = 0.0
 
     def begin_read(self, request: AnyUpdateRequest) -> None:
@@ -239,7 +251,9 @@ class Updater:
                 forest, before, (actor, minted_count, request.attempt.sends_until_s)
             )
         bytes_max = self._siblings_bytes_max
-        if (dumped := request.dumped) is not None:
+        if request.object_operation is not None:
+            updated = self._objects.apply(request, before, actor, minted_count, moment)
+        elif (dumped := request.dumped) is not None:
             updated = state_after_restore(before, actor, minted_count, dumped, moment, bytes_max)
         else:
             scripts = self._scripts
@@ -251,7 +265,10 @@ class Updater:
             self._require_time(request)
         if updated.has_won and share is not None:
             regions.check_conditional_writes(request.encoded)
-        is_final = updated.state is before and stamping is not None and stamping.is_agreed
+        # Without an order, a condition that has failed is a read, and needs no quorum of writes.
+        is_final = updated.state is before and (
+            request.object_operation is not None if stamping is None else stamping.is_agreed
+        )
         if request.attempt.check_space is not None and not is_final:
             made = forest.made_under(roots_in(updated.state)) if forest else {}
             request.attempt.check_space(before, updated.state, sum(map(len, made.values())))

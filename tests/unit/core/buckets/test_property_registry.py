@@ -126,7 +126,13 @@ def test_a_type_in_the_settings_takes_precedence() -> None:
         ({"active": True}, {"active"}),
         ({"active": False}, {"active"}),
         ({"claimant": "n1"}, {"claimant"}),
-        ({"consistent": True}, {"consistent"}),
+        ({"consistent": True, "allow_mult": True}, {"allow_mult"}),
+        ({"consistent": True, "last_write_wins": True, "dvv_enabled": False}, {"last_write_wins"}),
+        ({"consistent": True, "write_once": True}, {"write_once"}),
+        ({"consistent": True, "sloppy_quorum": True}, {"sloppy_quorum"}),
+        ({"consistent": True, "datatype": "set"}, {"datatype"}),
+        ({"consistent": True, "eviction": "allkeys-random"}, {"eviction"}),
+        ({"consistent": True, "n_val": 5, "r": 2, "w": "one", "rw": 3}, {"r", "w"}),
         ({"consistent": "maybe", "n_val": -1}, {"consistent", "n_val"}),
     ],
 )
@@ -138,11 +144,16 @@ def test_a_type_with_invalid_properties_is_refused_with_an_error_for_each(
         PropertyRegistry({}, {}).creation_fact(CARTS, given, N1)
 
 
-def test_strong_consistency_is_refused() -> None:
-    with pytest.raises(BadRequest):
-        PropertyRegistry({}, {}).creation_fact(CARTS, {"consistent": True}, N1)
+def test_a_consistent_type_is_strict_and_stays_so() -> None:
+    registry, bucket = PropertyRegistry({"t": {"consistent": True}}, {}), Bucket(b"t", b"b")
+    properties = registry.of(bucket)
+    assert properties.consistent
+    assert (properties.allow_mult, properties.sloppy_quorum) == (False, False)
+    for name, value in {"consistent": False, "sloppy_quorum": True, "r": 1}.items():
+        assert registry.refused(bucket, {name: value}).keys() == {name}
+    assert registry.refused(bucket, {"n_val": 5, "ttl_s": 60}) == {}
     with pytest.raises(ConfigError):
-        PropertyRegistry({"t": {"consistent": True}}, {})
+        PropertyRegistry({}, {"consistent": True})
 
 
 @pytest.mark.parametrize("name", [b"default", b"any"])
@@ -177,9 +188,7 @@ def test_the_number_of_types_is_bounded_but_not_how_often_one_is_created() -> No
 def test_properties_fixed_at_creation_cannot_be_set_without_a_type(name: str) -> None:
     registry = PropertyRegistry({}, {})
     plain = Bucket(b"default", b"b")
-    assert registry.refused(plain, {name: True}) == (
-        {"consistent": "there is no strong consistency here"} if name == "consistent" else {}
-    ) | {name: f"cannot update {name} property"}
+    assert registry.refused(plain, {name: True}) == {name: f"cannot update {name} property"}
     assert registry.refused(plain, {name: "false"}) == {}
 
 

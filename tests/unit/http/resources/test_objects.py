@@ -553,7 +553,8 @@ async def test_a_request_asks_for_its_own_quorum_and_time(talk, asked):
     ]
 
 
-async def test_a_condition_and_its_write_share_their_time(talk, asked):
+async def test_below_level_6_a_condition_and_its_write_share_their_time(node, talk, asked):
+    node.view.level = 5
     await talk.put(f"{K}?timeout=5000", b"x", If_None_Match="*")
     (read, _, whole_s), (write, _, rest_s) = asked
     assert (read, write, whole_s) == ("get", "put", 5.0)

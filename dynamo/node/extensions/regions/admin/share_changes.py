@@ -184,6 +184,10 @@ class ShareChanges:
         registry, names = self._view.properties, asked.names
         if (properties := registry.of(names)) is None:
             raise UnknownBucketType(names.bucket_type)
+        if properties.consistent:
+            raise BadRequest(
+                "a consistent bucket cannot be shared: each region would accept writes on its own"
+            )
         if names.bucket_type == REDIS_TYPE and not asked.claims:
             raise BadRequest(
                 "say who decides SET NX and the like: `--claims REGION` for one winner, which other"

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import msgspec
 
 from dynamo.core.codec import encoded_context_of
+from dynamo.core.conditions import ResourceState, siblings_tag, vtag
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.as_objects import joined_values
 from dynamo.core.datatypes.content import Content
@@ -13,8 +14,9 @@ from dynamo.core.datatypes.members.queries import MemberQueryResult
 from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.ids import Dot
 from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Context, Siblings
+from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
+from dynamo.errors import only_stand_ins
 
 
 class ObjectView(msgspec.Struct, frozen=True):
@@ -43,10 +45,29 @@ class ObjectView(msgspec.Struct, frozen=True):
     content: Content | None = None
     selected: MemberQueryResult | None = None
 
-    def is_version(self, context: Context) -> bool:
-        """Whether a context names exactly this version. A tombstone is a version, too."""
-        # Accept the shortened context, and the full one that older releases gave to clients.
-        return bool(self.values) and context in (self.state.context(), self.state.version_vector())
+    def as_resource(self) -> ResourceState:
+        """What conditions are checked against: the single value, or all siblings together."""
+        # A tombstone is a version too. Clients have the shortened context, or from older releases
+        # the full one.
+        contexts = (self.state.context(), self.state.version_vector()) if self.values else ()
+        if not self.exists:
+            return ResourceState(False, "", 0, contexts)
+        newest_ms = max(value.modified_at_ms for _, value in self.values)
+        if len(self.values) == 1:
+            return ResourceState(True, vtag(self.values[0][0]), newest_ms, contexts)
+        # The ETag includes the count of expired values, since expiry changes the response but not
+        # the context. It uses the context without the key's hash, so an upgrade does not change it.
+        tag = siblings_tag(encoded_context_of(self.state) + bytes(self.expired))
+        return ResourceState(True, tag, newest_ms, contexts)
+
+    def require_known_absence(self, conflicts: Conflicts) -> None:
+        """Refuse a conditional write that could hide the value which its condition is to protect.
+
+        Raises:
+            QuorumError: only stand-ins say that the key is absent, and its bucket has no siblings.
+        """
+        if self.is_from_stand_ins and not (self.exists or conflicts is Conflicts.SIBLINGS):
+            raise only_stand_ins()
 
 
 def view_of(
@@ -60,7 +81,7 @@ def view_of(
     """The client's view of a stored state, after expiry and the bucket's conflict resolution.
 
     A large collection is shown without members, unless `seen` supplies the members that were read.
-    With `key_hash`, the view's causal context is valid only for this key (`contexts.py`).
+    With `key_hash`, the view's causal context is valid only for this key (`api/contexts.py`).
     """
     values, context = visible_values(state, conflicts), encoded_context_of(state, key_hash)
     exists = may_expire = is_typed = False

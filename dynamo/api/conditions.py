@@ -1,0 +1,53 @@
+"""Builds the operation that a conditional put or delete sends to its key's coordinator."""
+
+from msgspec.structs import replace
+
+from dynamo.api.contexts import context_for_key
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.codec import is_tombstone
+from dynamo.core.conditions import ALWAYS, Condition, consistent_condition
+from dynamo.core.datatypes.operations import ReplaceObject
+from dynamo.core.ids import Key
+from dynamo.core.quorum import ReadQuorum
+from dynamo.core.siblings import Context
+from dynamo.errors import ConditionFailed
+
+
+def condition_for_key(key: Key, condition: Condition) -> Condition:
+    """A client's condition, in which the context of another key names no version."""
+    if condition.if_not_modified is None:
+        return condition
+    return replace(condition, if_not_modified=dict(context_for_key(key, condition.if_not_modified)))
+
+
+def replace_operation(
+    key: Key,
+    value: bytes,
+    context: Context | None,
+    condition: Condition | None,
+    properties: Properties,
+    read: ReadQuorum,
+    *,
+    returns_state: bool = False,
+) -> ReplaceObject:
+    """The operation that stores an encoded value or tombstone, if a condition holds.
+
+    Raises:
+        ConditionFailed: a delete in a consistent bucket has a context that names no version.
+    """
+    seen = None if context is None else dict(context_for_key(key, context))
+    condition, deletes = condition_for_key(key, condition or ALWAYS), is_tombstone(value)
+    if properties.consistent:
+        if deletes and seen == {}:
+            raise ConditionFailed
+        condition, seen = consistent_condition(condition, seen, deletes=deletes), None
+    return ReplaceObject(
+        value,
+        condition,
+        properties.consistent,
+        returns_state,
+        properties.conflicts,
+        seen,
+        read.notfound_ok,
+        read.basic_quorum,
+    )

@@ -1,0 +1,186 @@
+"""The objects of a consistent bucket: what each ordered operation does to the state of a key.
+
+A stored value has a stamp (`stamps.py`) and a *version*: the dot of the write that made its
+content. A new coordinator writes the same content again, under a new dot and stamp but with the old
+version. Clients see only the version, as their ETag and context:
+
+                         dot    stamp     version   a client sees
+    PUT x through a      a:1    term 1    a:1       x, with the context {a: 1}
+    GET through b        b:7    term 2    a:1       the same
+    PUT y through b      b:8    term 2    b:8       y, with the context {b: 8}
+
+No dot of a key is made twice, so a version never returns. A key that is deleted or has expired has
+no version, and looks like one that was never written. So the collection of its tombstone changes no
+answer. Rule numbers refer to `node/extensions/ordering/__init__.py`.
+"""
+
+from typing import NamedTuple
+
+from dynamo.core.codec import (
+    decode_siblings,
+    encode_siblings,
+    encode_value,
+    is_tombstone,
+    times_of,
+    version_of,
+    with_order,
+    with_times,
+)
+from dynamo.core.conditions import ABSENT, ResourceState, find_mismatch, vtag
+from dynamo.core.conflicts import visible_values
+from dynamo.core.datatypes.join import holds_datatype
+from dynamo.core.datatypes.moment import Moment
+from dynamo.core.datatypes.operations import (
+    ObjectOperation,
+    ObjectResult,
+    ReplaceObject,
+    RestoreObject,
+    Result,
+    TouchObject,
+)
+from dynamo.core.datatypes.updates import LATE_MS, UpdateOutcome
+from dynamo.core.dumps.restoring import restored
+from dynamo.core.ids import Actor, Dot
+from dynamo.core.quorum import Conflicts
+from dynamo.core.siblings import Context, Encoded, Siblings, join_contexts
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest
+
+
+class _Object(NamedTuple):
+    """An encoded value or tombstone, with its version and times."""
+
+    value: Encoded
+    version: Dot
+    modified_at_ms: int
+    expires_at_ms: int | None
+
+    def is_alive(self, now_ms: int) -> bool:
+        has_expired = self.expires_at_ms is not None and self.expires_at_ms <= now_ms
+        return not (has_expired or is_tombstone(self.value))
+
+    def as_resource(self) -> ResourceState:
+        context = {self.version.actor: self.version.counter}
+        return ResourceState(True, vtag(self.version), self.modified_at_ms, (context,))
+
+    def as_state(self) -> bytes:
+        """The encoded state that clients are shown: the value alone, with its version as dot."""
+        actor, counter = self.version
+        return encode_siblings(Siblings({actor: (counter, (self.value,))}))
+
+
+def state_after_operation(
+    state: Siblings, actor: Actor, minted_count: int, operation: ObjectOperation, moment: Moment
+) -> UpdateOutcome:
+    """Apply an operation at the key's coordinator. Arguments as for `state_after_update`.
+
+    Raises:
+        BadRequest: the key, or the dumped key, is not one plain object.
+        CodecError: a value is malformed.
+    """
+    key = _KeyInOrder(state, actor, minted_count, moment)
+    if type(operation) is ReplaceObject:
+        return key.replace(operation)
+    if type(operation) is TouchObject:
+        return key.touch(operation.expires_at_ms)
+    if type(operation) is RestoreObject:
+        return key.restore(operation)
+    live = key.live
+    return key.keep(ObjectResult(live is not None, state=live.as_state() if live else b"").packed())
+
+
+class _KeyInOrder:
+    """A key at the position of one ordered update.
+
+    Attributes:
+        live: its object; None if it is absent, deleted or expired.
+    """
+
+    def __init__(self, state: Siblings, actor: Actor, minted_count: int, moment: Moment) -> None:
+        assert moment.stamping is not None, "every update of a consistent bucket is ordered"
+        self._state = state
+        self._actor = actor
+        self._minted_count = minted_count
+        self._position = moment.stamping
+        self._now_ms = moment.now_ms
+        self._found = found = _object_in(state)
+        self.live = found if found and found.is_alive(moment.now_ms) else None
+
+    def replace(self, operation: ReplaceObject) -> UpdateOutcome:
+        """Write a value or a tombstone, if its condition holds."""
+        live = self.live
+        mismatch = find_mismatch(operation.condition, live.as_resource() if live else ABSENT)
+        result = ObjectResult(live is not None, mismatch)
+        if mismatch is not None or (live is None and is_tombstone(operation.value)):
+            return self.keep(result.packed())
+        after = self._write(operation.value)
+        if operation.returns_state and (written := _object_in(after)):
+            result.state = written.as_state()
+        return UpdateOutcome(after, [result.packed()], is_changed=True, is_stamped=True)
+
+    def touch(self, expires_at_ms: int | None) -> UpdateOutcome:
+        """Change the expiry, and keep the version."""
+        if (live := self.live) is None:
+            return self.keep(ObjectResult(False).packed())
+        after = self._write(
+            with_times(live.value, live.modified_at_ms, expires_at_ms), live.version
+        )
+        due_ms = None if live.expires_at_ms is None else live.expires_at_ms + LATE_MS
+        results = [ObjectResult(True).packed()]
+        return UpdateOutcome(after, results, due_ms=due_ms, is_changed=True, is_stamped=True)
+
+    def restore(self, given: RestoreObject) -> UpdateOutcome:
+        """Write the value of a dump as a new version, if `restored` decides so."""
+        dumped, now_ms = decode_siblings(given.state), self._now_ms
+        shown = [one for _, one in visible_values(dumped, Conflicts.SIBLINGS)]
+        if sum(one.is_kept_as_sibling and one.is_alive(now_ms) for one in shown) > 1:
+            raise BadRequest("a consistent bucket cannot take a key with siblings from a dump")
+        outcome, _ = restored(
+            dumped,
+            self._state,
+            Conflicts.LATEST,
+            now_ms,
+            is_own=given.is_own,
+            undelete=given.undelete,
+            replace=given.replace,
+        )
+        found = _object_in(dumped)
+        if outcome != "restored" or found is None:
+            return self.keep(Result(reason=outcome))
+        # The clock covers the dump's, so that a second restore knows that the key had this value.
+        after = self._write(found.value, covered=dumped.version_vector())
+        return UpdateOutcome(after, [Result(reason=outcome)], is_changed=True, is_stamped=True)
+
+    def keep(self, result: Result) -> UpdateOutcome:
+        """Change nothing, but make sure that what the result rests on is final (rule 6)."""
+        found = self._found
+        if found is None:
+            return UpdateOutcome(self._state, [result])
+        value = found.value
+        if self.live is None and not is_tombstone(value):  # a slower clock must not revive it
+            value = encode_value(Value(body=b"", modified_at_ms=self._now_ms, deleted=True))
+        elif self._position.can_keep_base(deletes=False):
+            return UpdateOutcome(self._state, [result])
+        return UpdateOutcome(self._write(value, found.version), [result], is_stamped=True)
+
+    def _write(
+        self, value: Encoded, version: Dot | None = None, covered: Context | None = None
+    ) -> Siblings:
+        """The state in which `value` has replaced all others. Its version is new unless given."""
+        actor, replaced = self._actor, join_contexts(self._state.version_vector(), covered or {})
+        dot = Dot(actor, max(replaced.get(actor, 0), self._minted_count) + 1)
+        stamped = with_order(value, self._position.stamp, version or dot)
+        return self._state.write(actor, stamped, replaced, self._minted_count)
+
+
+def _object_in(state: Siblings) -> _Object | None:
+    """The value or tombstone with the highest stamp; None if the state has none."""
+    siblings = state.dots()
+    if len(siblings) == 1 and (version := version_of(value := siblings[0][1])):
+        return _Object(value, version, *times_of(value))
+    if holds_datatype(state):
+        raise BadRequest("a consistent bucket holds only plain objects, and this is a data type")
+    for dot, shown in visible_values(state, Conflicts.LATEST):
+        value, times = dict(siblings)[dot], (shown.modified_at_ms, shown.expires_at_ms)
+        return _Object(with_times(value, *times), version_of(value) or dot, *times)
+    return None

@@ -1,0 +1,127 @@
+"""Turns conditional writes, and the requests in consistent buckets, into updates (`objects.py`)."""
+
+from functools import partial
+from typing import Final
+
+from dynamo.core.codec import decode_siblings
+from dynamo.core.conditions import require_match
+from dynamo.core.datatypes.operations import (
+    ObjectResult,
+    ReadObject,
+    ReplaceObject,
+    TouchObject,
+    Update,
+    is_consistent,
+    unpack_object_result,
+)
+from dynamo.core.features import Feature
+from dynamo.core.ids import Key
+from dynamo.core.quorum import ReadQuorum, WriteQuorum, majority
+from dynamo.core.session_tokens import SessionState
+from dynamo.errors import CodecError, DynamoError
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
+from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.observers import Observers
+from dynamo.node.requests.phases import HAS_READ
+from dynamo.node.requests.tracing import Trace
+
+_READ: Final = ReadObject()
+
+
+class ObjectRequests:
+    """Makes the key requests for operations on objects."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        coordinator: DataTypeCoordinator,
+        observers: Observers,
+    ) -> None:
+        self._ctx = ctx
+        self._view = view
+        self._coordinator = coordinator
+        self._observers = observers
+
+    def update(
+        self,
+        key: Key,
+        operation: ReadObject | ReplaceObject | TouchObject,
+        read: ReadQuorum,
+        write: WriteQuorum,
+        timeout_s: float,
+        trace: Trace | None,
+        session: SessionState | None,
+    ) -> AnyUpdateRequest:
+        """Apply an operation. The request's result is that of `object_result`.
+
+        Raises:
+            LevelTooLow: the bucket is consistent, and the cluster is below level 6.
+            RequestError: as for `DataTypeCoordinator.update`.
+        """
+        if is_consistent(operation):
+            self._view.require(Feature.CONSISTENT_BUCKETS)
+            session = None  # the order gives every client more than a session does
+        request: AnyUpdateRequest = self._coordinator.update(
+            key,
+            Update((operation,)),
+            read,
+            write,
+            timeout_s=timeout_s,
+            trace=trace,
+            session=session,
+        )
+        request.make_result = object_result
+        return request
+
+    def make_linearizable(self, get: AnyKeyRequest) -> None:
+        """Let an ordered update read in the place of a get that has not begun.
+
+        Raises:
+            LevelTooLow: the cluster is below level 6.
+        """
+        self._view.require(Feature.CONSISTENT_BUCKETS)
+        get.start_function = self._begin_get
+
+    def _begin_get(self, get: AnyKeyRequest) -> None:
+        ctx, n = self._ctx, get.read.n
+        get.began_s = ctx.stopwatch_s()
+        self._observers.began([get])
+        write, left_s = (
+            WriteQuorum(n=n, w=majority(n), sloppy=False),
+            get.deadline_s - ctx.clock_s(),
+        )
+        try:
+            update = self.update(get.key, _READ, get.read, write, left_s, get.trace, None)
+        except DynamoError as error:
+            get.error = error.with_traceback(None)
+            ctx.loop.call_soon(self._coordinator.batcher.end, [get])
+            return
+        update.is_counted = False
+        update.begin(partial(self._end_get, get))
+
+    def _end_get(self, get: AnyKeyRequest, update: AnyKeyRequest) -> None:
+        try:
+            get.state = decode_siblings(update.result().state)
+            get.phase, get.primaries = HAS_READ, get.read.r
+        except Exception as error:  # the client must get an answer, even after a bug
+            get.error = error.with_traceback(None) if isinstance(error, DynamoError) else error
+        self._coordinator.batcher.end([get])
+
+
+def object_result(request: AnyUpdateRequest) -> ObjectResult:
+    """The result of an update with an `ObjectOperation` that has ended without an error.
+
+    Raises:
+        ConditionFailed: the update had no effect.
+        OutcomeUnknown: the coordinator's answer is malformed.
+    """
+    try:
+        result = unpack_object_result(request.results[0].packed)
+    except CodecError as error:
+        raise request.unknown_outcome("the coordinator's answer makes no sense") from error
+    require_match(result.mismatch, is_from_stand_ins=result.is_from_stand_ins)
+    return result

@@ -1,0 +1,97 @@
+"""Applies the updates whose one operation is on a plain object (`docs/design/conditions.md`).
+
+In a consistent bucket they are ordered (`core/consistent.py`). In any other bucket the operation is
+a conditional put or delete. Its coordinator checks and writes without yielding, and its own copy
+has the writes that it has decided before. So of several racing writes, only the first finds its
+condition true.
+"""
+
+from dynamo.core import consistent
+from dynamo.core.codec import decode_value, encode_siblings, is_tombstone
+from dynamo.core.conditions import find_mismatch
+from dynamo.core.conflicts import is_live
+from dynamo.core.datatypes.join import holds_datatype
+from dynamo.core.datatypes.moment import Moment
+from dynamo.core.datatypes.operations import Delete, ObjectResult, ReplaceObject, Update
+from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
+from dynamo.core.ids import Actor
+from dynamo.core.quorum import Conflicts
+from dynamo.core.siblings import Siblings, join_contexts
+from dynamo.core.views import view_of
+from dynamo.errors import BadRequest
+from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.requests.writes.version_generator import PutChange, VersionGenerator
+
+
+class ObjectUpdater:
+    """Computes the state of a key after an `ObjectOperation`."""
+
+    def __init__(self, versions: VersionGenerator, siblings_bytes_max: int) -> None:
+        self._versions = versions
+        self._bytes_max = siblings_bytes_max
+
+    def apply(
+        self,
+        request: AnyUpdateRequest,
+        before: Siblings,
+        actor: Actor,
+        minted_count: int,
+        moment: Moment,
+    ) -> UpdateOutcome:
+        """Apply the request's operation to `before`: what it has read, and this node's copy.
+
+        Raises:
+            BadRequest: the key would have too many siblings, or too large ones.
+            QuorumError: see `ObjectView.require_known_absence`.
+        """
+        operation = request.object_operation
+        assert operation is not None, "the caller has checked it"
+        if len(request.change.operations) > 1:
+            raise BadRequest("an operation on an object is the only one of its update")
+        if type(operation) is ReplaceObject:
+            if request.forwarded is not None:
+                decode_value(operation.value)  # raises if a peer has sent a malformed value
+            if not operation.is_ordered:
+                return self._replace(request, operation, before, actor, minted_count, moment)
+        return consistent.state_after_operation(before, actor, minted_count, operation, moment)
+
+    def _replace(
+        self,
+        request: AnyUpdateRequest,
+        operation: ReplaceObject,
+        before: Siblings,
+        actor: Actor,
+        minted_count: int,
+        moment: Moment,
+    ) -> UpdateOutcome:
+        conflicts, context = operation.conflicts, operation.context
+        view = view_of(before, conflicts, lambda: moment.now_ms, not request.primaries)
+        mismatch = find_mismatch(operation.condition, view.as_resource())
+        result = ObjectResult(view.exists, mismatch, view.is_from_stand_ins)
+        if mismatch is not None:
+            return UpdateOutcome(before, [result.packed()])
+        view.require_known_absence(conflicts)
+        deletes = is_tombstone(operation.value)
+        if deletes and context is None and not (moment.deletes_win or is_live(before)):
+            return UpdateOutcome(before, [result.packed()])
+        # The write replaces what it was checked against, so no clock decides between them. Only a
+        # condition such as `If-Match: *` says nothing of the siblings, and leaves them alone.
+        spares_siblings = (
+            conflicts is Conflicts.SIBLINGS
+            and view.exists
+            and not (operation.condition.names_version or (deletes and context is None))
+        )
+        replaced = join_contexts(context or {}, {} if spares_siblings else before.version_vector())
+        if deletes and (moment.deletes_win or moment.is_ordered or holds_datatype(before)):
+            update = Update((Delete(),), dict(replaced) if spares_siblings else None)
+            deleted = state_after_update(
+                before, actor, minted_count, update, moment, self._bytes_max
+            )
+            return deleted._replace(results=[result.packed()])
+        if conflicts is not Conflicts.SIBLINGS:
+            replaced = join_contexts(replaced, request.known or {})
+        put = PutChange(request.encoded, operation.value, replaced, conflicts)
+        after = self._versions.state_after(put, before, actor, minted_count)
+        if operation.returns_state and len(state := encode_siblings(after)) <= self._bytes_max:
+            result.state = state
+        return UpdateOutcome(after, [result.packed()], is_changed=True)
