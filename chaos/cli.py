@@ -26,7 +26,7 @@ from chaos.experiments.catalogue.soak import Soak
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner import batch, files
 from chaos.experiments.runner.doctor import examine
-from chaos.experiments.trial.deployments.startup import Wiring
+from chaos.experiments.trial.deployments.deployment import Wiring
 from chaos.faults.links import CutKind, Link
 from chaos.report.build import write
 from chaos.report.checked import show_checked

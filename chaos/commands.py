@@ -10,11 +10,12 @@ from typing import Final
 
 import click
 
+from chaos.clusters.real.cluster import why_not_real
 from chaos.clusters.real.startup import NODES_MAX
 from chaos.errors import LabError, SettingError
 from chaos.experiments.file_format import TEMPLATE
-from chaos.faults.fault import FaultSpec
-from chaos.testing.exec_command import Execution, turns
+from chaos.faults.fault import Fault
+from chaos.testing.exec_command import CommandRun, draw_schedule
 from dynamo.errors import DynamoError
 from dynamo.local.cluster_directory import NODES_DEFAULT
 
@@ -69,10 +70,12 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     """
     names = [f"n{number}" for number in range(1, nodes + 1)]
     try:
-        faults = [FaultSpec.parse(one).among(names) for one in words]
+        faults = [Fault.parse(one).among(names) for one in words]
     except SettingError as error:
         hint = "" if all(" " in one for one in words) else "; put its words in quotes"
         raise click.BadParameter(f"{error}{hint}", param_hint="--fault") from None
+    for reason in filter(None, (why_not_real(fault, tracks_syncs=False) for fault in faults)):
+        raise click.BadParameter(reason, param_hint="--fault")
     if shutil.which(command[0]) is None:
         _say(f"there is no program {command[0]!r}; for a line of the shell, use sh -c '...'")
         raise SystemExit(_NOT_FOUND)
@@ -81,7 +84,9 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     options += [word for fault in faults for word in ("--fault", str(fault))]
     _say(f"to repeat this run: {shlex.join(['dynamo', 'chaos', 'exec', *options, '--', *command])}")
     try:
-        status = asyncio.run(Execution(command, turns(seed, names, faults), _say).run(nodes))
+        status = asyncio.run(
+            CommandRun(command, draw_schedule(seed, names, faults), _say).run(nodes)
+        )
     except (LabError, DynamoError) as error:
         _say(f"the cluster could not be run: {error}")
         status = _CANNOT_WORK

@@ -1,13 +1,19 @@
 """Describes the active faults of a cluster, and their effect on its clients. No IO."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Final, TypeVar
+from dataclasses import replace
+from typing import Final, Self, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from chaos.checkers.predictions.availability import READ, is_answered
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
+from chaos.faults.active import ActiveFaults
+from chaos.faults.kinds import Scope, kinds_in
+from chaos.faults.links import unanswered
+
+Pair = tuple[str, str]
 
 _HARMLESS_DELAY_MS: Final = 400
 """The largest link delay at which nodes are sure to see each other as up. With more, heartbeats may
@@ -30,13 +36,47 @@ class ClusterState(Struct, frozen=True, kw_only=True):
     Attributes:
         cuts: (source, target), where nothing that the source sends reaches the target.
         delays: (source, target, milliseconds).
-        others: a sentence for each wrong clock, and each node that loses replies.
+        others: a sentence for each other fault, apart from kills and pauses.
+        unanswered: (caller, callee), where a cut keeps the caller from getting answers.
+        unsteady: (caller, callee), where the link is so bad that it may act like a cut one.
+        bad_disks: the nodes with a fault of the disk, which may act like nodes that are down.
     """
 
     nodes: Mapping[str, ShownNode]
-    cuts: Sequence[tuple[str, str]] = ()
+    cuts: Sequence[Pair] = ()
     delays: Sequence[tuple[str, str, int]] = ()
     others: Sequence[str] = ()
+    unanswered: Sequence[Pair] = ()
+    unsteady: Sequence[Pair] = ()
+    bad_disks: Sequence[str] = ()
+
+    @classmethod
+    def of(cls, nodes: Mapping[str, tuple[str, str]], faults: ActiveFaults) -> Self:
+        """The state of nodes, each given with its address and `ProcessState`, under faults."""
+        cuts, delays = faults.cuts(), faults.by_direction(["delay"])
+        unsteady = {
+            (link.source, link.target)
+            for kind in kinds_in(Scope.TRAFFIC)
+            for direction, fault in faults.by_direction([kind]).items()
+            if kind != "delay" or fault.delay_ms + fault.jitter_ms > _HARMLESS_DELAY_MS
+            for link, _ in direction.streams
+        }
+        of_links = (fault for fault, _ in faults if fault.scope is Scope.TRAFFIC)
+        of_nodes = [(node, one) for node in nodes for one in faults.on_node(node).values()]
+        others = [*of_links, *(replace(one, groups=((node,),)) for node, one in of_nodes)]
+        return cls(
+            nodes={name: ShownNode(*node) for name, node in nodes.items()},
+            cuts=sorted({(one.source, one.target) for of_kind in cuts.values() for one in of_kind}),
+            delays=sorted((one.source, one.target, f.delay_ms) for one, f in delays.items()),
+            others=[
+                fault.sentence
+                for fault in others
+                if fault.kind not in ("delay", "kill", "pause") and not fault.has_no_effect
+            ],
+            unanswered=sorted({pair for how in cuts for pair in unanswered(cuts[how], how)}),
+            unsteady=sorted(pair for pair in unsteady if nodes.keys() >= {*pair}),
+            bad_disks=[node for node, fault in of_nodes if fault.scope is Scope.DISK],
+        )
 
     @property
     def sides(self) -> list[list[str]]:
@@ -56,27 +96,20 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         return [name for name, node in self.nodes.items() if node.state == "serving"]
 
     def reaches(self, source: str, target: str) -> bool:
-        """Whether `source` gets answers from `target`. A cut in either direction prevents that."""
-        return (
-            {source, target} <= set(self.serving)
-            and (source, target) not in self.cuts
-            and (target, source) not in self.cuts
-        )
+        """Whether `source` gets answers from `target`."""
+        return {source, target} <= set(self.serving) and (source, target) not in self.unanswered
 
     def expects_up(self, source: str, target: str) -> bool | None:
         """Whether the failure detector of `source` should eventually see `target` as up.
 
-        None if their link is so slow that either opinion is possible.
+        None if their link or a disk is so bad that either opinion is possible.
         """
         if not self.reaches(source, target):
             return False
-        return None if (source, target) in self._slow_links else True
+        is_unsure = (source, target) in self.unsteady or {source, target} & {*self.bad_disks}
+        return None if is_unsure else True
 
-    @property
-    def _slow_links(self) -> list[tuple[str, str]]:
-        return [(a, b) for a, b, delay_ms in self.delays if delay_ms > _HARMLESS_DELAY_MS]
-
-    def faults(self) -> list[str]:
+    def describe_faults(self) -> list[str]:
         """A short description of each active fault."""
         down = _grouped((node.state, name) for name, node in self.nodes.items())
         down.pop("serving", None)
@@ -90,22 +123,30 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             *self.others,
         ]
 
-    def meaning(self, primaries: Sequence[Sequence[str]]) -> str:
+    def describe_quorums(self, primaries: Sequence[Sequence[str]]) -> str:
         """Say which nodes can reach a majority quorum, given each partition's primaries."""
-        if self._slow_links:
-            worst = ClusterState(nodes=self.nodes, cuts=[*self.cuts, *self._slow_links])
-            return f"Such slow links may act like cut ones. At worst: {worst.meaning(primaries)}"
+        if self.unsteady or self.bad_disks:
+            worst = structs.replace(
+                self,
+                nodes={name: one for name, one in self.nodes.items() if name not in self.bad_disks},
+                unanswered=[*self.unanswered, *self.unsteady],
+                unsteady=(),
+                bad_disks=(),
+            )
+            risks = ["Such slow links may act like cut ones."] * bool(self.unsteady)
+            risks += ["A node with such a disk may be of no use."] * bool(self.bad_disks)
+            return f"{' '.join(risks)} At worst: {worst.describe_quorums(primaries)}"
         sloppy = [node for node in self.serving if self._percent(node, primaries, sloppy=True)]
         if not sloppy:
             return "No node reaches a quorum."
         strict = _grouped((self._percent(node, primaries, sloppy=False), node) for node in sloppy)
         if list(strict) == [100]:
-            said = f"Sloppy and strict quorums work for all keys at {','.join(sloppy)}"
+            sentence = f"Sloppy and strict quorums work for all keys at {','.join(sloppy)}"
         else:
             shares = (f"{percent} % at {','.join(nodes)}" for percent, nodes in strict.items())
-            said = f"Sloppy quorums work for all keys, strict ones for {' and '.join(shares)}"
+            sentence = f"Sloppy quorums work for all keys, strict ones for {' and '.join(shares)}"
         alone = [node for node in self.serving if node not in sloppy]
-        return f"{said}; no quorum works at {','.join(alone)}." if alone else f"{said}."
+        return f"{sentence}; no quorum works at {','.join(alone)}." if alone else f"{sentence}."
 
     def _percent(self, node: str, primaries: Sequence[Sequence[str]], *, sloppy: bool) -> int:
         def has_quorum(replicas: Sequence[str]) -> bool:
@@ -129,12 +170,12 @@ def _grouped(pairs: Iterable[tuple[_Key, _Value]]) -> dict[_Key, list[_Value]]:
     return groups
 
 
-def _group_pairs(ways: Collection[tuple[str, str]]) -> list[tuple[str, str]]:
+def _group_pairs(pairs: Collection[tuple[str, str]]) -> list[tuple[str, str]]:
     """Merge (source, target) pairs into pairs of groups, such as ("n1,n2", "n3,n4").
 
     Sources with the same targets form one group. A pair and its reverse are listed only once.
     """
-    left, bundles = sorted(ways, key=lambda way: [(len(name), name) for name in way]), []
+    left, bundles = sorted(pairs, key=lambda pair: [(len(name), name) for name in pair]), []
     while left:
         by_source = _grouped(left)
         targets = by_source[left[0][0]]

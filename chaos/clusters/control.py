@@ -1,7 +1,7 @@
-"""Breaks and repairs real nodes behind proxies, for the demo, `exec` and `BreakableCluster`.
+"""The verbs of the demo, `exec` and `BreakableCluster`: a real `Cluster`, and words for users.
 
     async with ClusterControl(Path("data")) as control:
-        print(await control.make(FaultSpec.parse("split n1,n2 n3,n4,n5")))
+        print(await control.inject(Fault.parse("split n1,n2 n3,n4,n5")))
         ...
         print(await control.heal())
 
@@ -11,23 +11,21 @@ effect on clients. In a split, a client is on the same side as the node that it 
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Self
 
-from chaos.clusters.cluster_state import ClusterState, ShownNode
+from chaos.clusters.cluster_state import ClusterState
 from chaos.clusters.host.ports import HOST, free_base_port
 from chaos.clusters.proxies.toxiproxy.install import Say
-from chaos.clusters.real import observations
-from chaos.clusters.real.applying import apply_link_faults, apply_process_faults
-from chaos.clusters.real.startup import ADDED_NODES_MAX, emptied, wired
+from chaos.clusters.real.conflicts import describe_conflicts
+from chaos.clusters.real.startup import ADDED_NODES_MAX, reset_cluster, start_proxied_cluster
 from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
-from chaos.faults.active import CUTS, STOP_VERBS, ActiveFaults
-from chaos.faults.fault import VERBS, FaultSpec, parse_groups
+from chaos.faults.fault import Fault, parse_groups
+from chaos.faults.kinds import Scope, kinds_in
 from chaos.faults.links import Link
 from dynamo.client.client import Client
 from dynamo.core.reports.wording import pluralize
@@ -53,6 +51,7 @@ class ClusterControl:
 
     Attributes:
         history: the latest operations, each as its shell command and its result line.
+        observer: asks the nodes past the proxies, while they run.
     """
 
     def __init__(
@@ -80,7 +79,7 @@ class ClusterControl:
         self.data_dir = data_dir
         self.base_port = base_port or free_base_port((nodes or NODES_DEFAULT) + ADDED_NODES_MAX)
         self.history: deque[tuple[str, str]] = deque(maxlen=_HISTORY_MAX)
-        self._cluster_context = wired(
+        self._cluster_context = start_proxied_cluster(
             data_dir,
             nodes=nodes,
             base_port=self.base_port,
@@ -92,11 +91,12 @@ class ClusterControl:
         self._say = say
         self._stack = AsyncExitStack()
         self._lock = asyncio.Lock()
-        self._faults = ActiveFaults()
         self._added = 0
 
     async def __aenter__(self) -> Self:
-        self._local, self._mesh = await self._stack.enter_async_context(self._cluster_context)
+        self._proxied = await self._stack.enter_async_context(self._cluster_context)
+        self._local, self._mesh, self.observer = self._proxied
+        self._cluster = self._proxied.make_cluster()
         return self
 
     async def __aexit__(self, *raised: Any) -> None:  # noqa: ANN401  passed on as it is
@@ -133,106 +133,76 @@ class ClusterControl:
 
     def show(self) -> ClusterState:
         """The current state of each node, and the active faults."""
-        delays = sorted(self._faults.faults_by_direction("delay").items())
-        return ClusterState(
-            nodes={name: ShownNode(node.url, node.state) for name, node in self.nodes.items()},
-            cuts=[
-                (way.source, way.target) for way in sorted(self._faults.faults_by_direction(*CUTS))
-            ],
-            delays=[(way.source, way.target, one.delay_ms) for way, one in delays if one.delay_ms],
-            others=[
-                replace(fault, groups=((node,),)).sentence
-                for verb in ("lose-replies", "clock")
-                for node, fault in sorted(self._faults.faults_by_node(verb).items())
-                if fault.offset_s or verb != "clock"
-            ],
-        )
+        return self._cluster.state()
 
     async def describe(self) -> str:
         """One line that lists the active faults, and says where quorums can still be reached."""
         await self._require_proxies()
-        situation = self.show()
-        faults = "; ".join(situation.faults()) or "All nodes reach each other"
-        if not self._serving:
+        state = self.show()
+        faults = "; ".join(state.describe_faults()) or "All nodes reach each other"
+        if not state.serving:
             return f"{faults}. No node serves."
-        return f"{faults}. {situation.meaning(await observations.primaries(self._serving[0]))}"
+        primaries = await self.observer.primaries(state.serving[0])
+        return f"{faults}. {state.describe_quorums(primaries)}"
 
     # -- faults ----------------------------------------------------------------------------------
 
-    async def make(self, fault: FaultSpec, key: object = None) -> str:
+    async def inject(self, fault: Fault, key: object = None) -> str:
         """Begin a fault, which `undo(key)` ends. Without a key, it replaces faults of its kind."""
-        async with self._turn():
-            self._require_possible(fault.among(self.nodes))
-            self._faults.begin(key, fault, self.nodes)
-            await self._follow(fault.nodes if fault.verb in (*STOP_VERBS, "clock") else ())
-            return self._record(str(fault), await self._noticed())
+        async with self._one_at_a_time():
+            down = [node for node in fault.among(self.nodes).nodes if self.nodes[node].pid is None]
+            if fault.kind == "pause" and down:
+                raise SettingError(f"{down[0]} does not run, so it cannot pause; start it first")
+            await self._cluster.inject(fault, key)
+            ON_CHANGE_APPLIED.get()()
+            await self._cluster.wait_until_noticed()
+            return self._record(str(fault), await self.describe())
 
     async def undo(self, key: object) -> str:
         """End the fault that was begun with `key`, and wait for hinted handoff."""
-        async with self._turn():
-            return await self._repaired(self._faults.undo(key))
+        async with self._one_at_a_time():
+            self._cluster.faults.undo(key)
+            return await self._repair()
 
     async def heal(self, source: str = "", target: str = "") -> str:
         """End the faults between `source` and `target`, all faults of `source`, or by default all.
 
         Waits for hinted handoff. Killed and paused nodes stay so until `start`.
         """
-        async with self._turn():
-            skewed = self._faults.faults_by_node("clock")
-            self._faults.heal(source, target, self.nodes)
-            return self._record(f"heal {source} {target}", await self._repaired(skewed))
+        async with self._one_at_a_time():
+            self._cluster.faults.end_between(source, target, self.nodes, self._cluster.clients)
+            return self._record(f"heal {source} {target}", await self._repair())
 
     async def start(self, nodes: str = "") -> str:
         """Restart or resume these nodes (by default all), and wait for hinted handoff."""
-        async with self._turn():
+        async with self._one_at_a_time():
             names = [node.name for node in self._named(nodes or ",".join(self.nodes))]
-            self._faults.end(STOP_VERBS, names)
-            return self._record(f"start {nodes}", await self._repaired(names))
+            self._cluster.faults.end(kinds_in(Scope.PROCESS), names)
+            return self._record(f"start {nodes}", await self._repair(names))
 
     async def recover(self) -> str:
         """End all faults, start all nodes, and wait until all replicas are equal."""
-        async with self._turn():
-            self._faults.end(VERBS)
-            said = await self._repaired(self.nodes)
-            await observations.wait_until_clear(
-                lambda: observations.why_replicas_differ(self._serving[0])
-            )
-            return said
+        async with self._one_at_a_time():
+            self._cluster.faults.end()
+            description = await self._repair(self.nodes)
+            await self._cluster.wait_until_equal()
+            return description
 
     async def reset(self) -> str:
         """Reset a test cluster to its initial state: no faults, no data, the original members."""
         assert self._for_tests
-        async with self._turn(asks_nodes=False):
-            self._faults, self._added = ActiveFaults(), 0
-            await apply_link_faults(self._mesh, self._faults)
-            await emptied(self._local)
-            await apply_link_faults(self._mesh, self._faults)
-            await observations.wait_until_clear(
-                lambda: observations.why_faults_unnoticed(self._serving, self.show())
-            )
+        async with self._one_at_a_time(asks_nodes=False):
+            self._cluster, self._added = self._proxied.make_cluster(), 0
+            await self._mesh.reset()
+            await reset_cluster(self._local)
+            await self._cluster.wait_until_noticed()
             return "The cluster is healed and empty."
-
-    def _require_possible(self, fault: FaultSpec) -> None:
-        if fault.verb == "lose-replies" and not self._for_tests:
-            raise SettingError("the demo's clients reach the nodes directly, and lose no replies")
-        down = [name for name in fault.nodes if self.nodes[name].pid is None]
-        if fault.verb == "pause" and down:
-            raise SettingError(f"{down[0]} does not run, so it cannot pause; start it first")
-
-    async def _follow(self, names: Collection[str]) -> None:
-        """Apply the active faults to all links, and to the processes of the named nodes."""
-        nodes = [node for name, node in self.nodes.items() if name in names]
-        changes = (apply_process_faults(node, self._faults) for node in nodes)
-        failures = await asyncio.gather(*changes, return_exceptions=True)
-        await apply_link_faults(self._mesh, self._faults)
-        for failure in filter(None, failures):
-            raise failure
 
     # -- members ---------------------------------------------------------------------------------
 
     async def add(self) -> str:
         """Start a new node, and wait until it has its partitions."""
-        async with self._turn():
+        async with self._one_at_a_time():
             self._require_no_faults()
             if self._added == ADDED_NODES_MAX:
                 raise SettingError(
@@ -243,42 +213,46 @@ class ClusterControl:
                 [node] = await self._local.add()
             finally:
                 self._added += len(self.nodes) - before
-            await self._moved()
-            primaries = await observations.primaries(node)
+            await self._wait_for_move()
+            primaries = await self.observer.primaries(node.name)
             share = f"{sum(node.name in replicas for replicas in primaries)} of {len(primaries)}"
             url = self.url(node.name)
-            said = f"{node.name} has joined at {url}, and is a primary of {share} partitions."
-            return self._record("add", said)
+            description = (
+                f"{node.name} has joined at {url}, and is a primary of {share} partitions."
+            )
+            return self._record("add", description)
 
     async def leave(self, nodes: str) -> str:
         """Let nodes hand over their partitions and exit."""
-        async with self._turn():
+        async with self._one_at_a_time():
             names = [node.name for node in self._named(nodes)]
             self._require_no_faults()
-            async with self._serving[0].client(observations.NOTICED_S_MAX) as client:
+            async with self._serving[0].client(self._cluster.wait_s_max) as client:
                 try:
                     plan = await client.plan_changes({"leave": names})
                 except DynamoError as error:
                     raise SettingError(f"{nodes} cannot leave: {error}") from error
                 await client.commit_plan(str(plan["plan"]))
-            await self._moved()
-            said = f"{','.join(names)} left, and {','.join(self.nodes)} now hold all partitions."
-            return self._record(f"leave {nodes}", said)
+            await self._wait_for_move()
+            description = (
+                f"{','.join(names)} left, and {','.join(self.nodes)} now hold all partitions."
+            )
+            return self._record(f"leave {nodes}", description)
 
     def _require_no_faults(self) -> None:
-        if faults := self.show().faults():
+        if faults := self.show().describe_faults():
             raise SettingError(
                 f"moving partitions needs all nodes and links ({'; '.join(faults)}):"
                 " run heal and start first"
             )
 
-    async def _moved(self) -> None:
+    async def _wait_for_move(self) -> None:
         ON_CHANGE_APPLIED.get()()
         try:
             await self._local.settled()
         except StartupError as error:
             raise ClusterError(f"the change has begun and goes on, but {error}") from error
-        await self._noticed()
+        await self._cluster.wait_until_noticed()
 
     # -- helpers for all fault and repair methods ------------------------------------------------
 
@@ -290,7 +264,7 @@ class ClusterControl:
         return [self.nodes[name] for group in parse_groups(groups, self.nodes) for name in group]
 
     @asynccontextmanager
-    async def _turn(self, *, asks_nodes: bool = True) -> AsyncIterator[None]:
+    async def _one_at_a_time(self, *, asks_nodes: bool = True) -> AsyncIterator[None]:
         try:
             async with asyncio.timeout(_LOCK_WAIT_S_MAX):
                 await self._lock.acquire()
@@ -313,44 +287,36 @@ class ClusterControl:
                 " again, which keeps its data"
             ) from error
 
-    def _record(self, words: str, said: str) -> str:
-        self.history.append((f"dynamo demo {words}".rstrip(), said))
-        self._say(f"{words.split()[0]}: {said}")
-        return said
+    def _record(self, words: str, description: str) -> str:
+        self.history.append((f"dynamo demo {words}".rstrip(), description))
+        self._say(f"{words.split()[0]}: {description}")
+        return description
 
-    async def _noticed(self) -> str:
-        ON_CHANGE_APPLIED.get()()
-        await observations.wait_until_clear(
-            lambda: observations.why_faults_unnoticed(self._serving, self.show())
-        )
-        return await self.describe()
-
-    async def _repaired(self, names: Collection[str]) -> str:
+    async def _repair(self, also: Collection[str] = ()) -> str:
         """Apply the remaining faults, and wait until all deliverable hints are delivered.
 
         Returns one line that describes the faults, the hints and, if no split remains, the keys
-        with siblings.
+        with siblings. `also` is as in `Cluster.apply`.
         """
-
-        async def why_undelivered() -> str:
-            for holder, target in await observations.hints_held(self._serving):
-                if self.show().expects_up(holder, target):
-                    return f"{holder} still holds hints for {target}"
-            return ""
-
         try:
-            before = {node.pid: await observations.hints_delivered(node) for node in self._serving}
+            before = await self._count_delivered_hints()
         finally:
-            await self._follow(names)
-        described = await self._noticed()
-        await observations.wait_until_clear(why_undelivered)
-        delivered = 0
-        for node in self._serving:
-            delivered += await observations.hints_delivered(node) - before.get(node.pid, 0)
-        said = [described if self.show().faults() else "All nodes reach each other."]
-        said.append(f"{pluralize(delivered, 'hint was', 'hints were')} delivered.")
-        if waiting := (await observations.hints_held(self._serving)).total():
-            said.append(f"{pluralize(waiting, 'hint still waits', 'hints still wait')}.")
-        if len(self.show().sides) == 1:
-            said.append(await observations.conflicts(self._serving[0]))
-        return " ".join(said)
+            await self._cluster.apply(also)
+        ON_CHANGE_APPLIED.get()()
+        await self._cluster.wait_for_handoff()
+        state, delivered = self.show(), (await self._count_delivered_hints() - before).total()
+        lines = [
+            await self.describe() if state.describe_faults() else "All nodes reach each other."
+        ]
+        lines.append(f"{pluralize(delivered, 'hint was', 'hints were')} delivered.")
+        held = [sum((await self.observer.hints(node)).values()) for node in state.serving]
+        if waiting := sum(held):
+            lines.append(f"{pluralize(waiting, 'hint still waits', 'hints still wait')}.")
+        if len(state.sides) == 1:
+            lines.append(await describe_conflicts(self.observer.client(state.serving[0])))
+        return " ".join(lines)
+
+    async def _count_delivered_hints(self) -> Counter[int]:
+        """By process, since a node counts from its start."""
+        figures = (await self.observer.figures(self.show().serving)).values()
+        return Counter({int(of["os_pid"]): int(of["hints_delivered_total"]) for of in figures})

@@ -20,7 +20,10 @@ from chaos.checkers.recordings.recording import (
 from chaos.checkers.recordings.values import text_of
 from chaos.errors import ClusterError
 from dynamo.client.client import Client
+from dynamo.client.reports import parse_report
 from dynamo.core.cluster.routing_table import decode_table
+from dynamo.core.reports.holdings import Hints
+from dynamo.core.reports.members import RingTable
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError
 
@@ -37,28 +40,37 @@ _T = TypeVar("_T")
 class Observer:
     """A direct client of every node, for use inside `async with`."""
 
-    def __init__(self, urls: Mapping[str, str], login: CredentialOptions = NO_LOGIN) -> None:
+    def __init__(
+        self,
+        urls: Mapping[str, str],
+        login: CredentialOptions = NO_LOGIN,
+        timeout_s: float = _LOOK_S_MAX,
+    ) -> None:
         """Name the nodes and where each serves HTTP itself."""
         self._urls = dict(urls)
         self._login = login
-        self._eyes: dict[str, Client] = {}
+        self._timeout_s = timeout_s
+        self._clients: dict[str, Client] = {}
         self._open = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
         for node, url in self._urls.items():
-            client = Client([url], timeout_s=_LOOK_S_MAX, rest_s=0.0, **self._login)
-            self._eyes[node] = await self._open.enter_async_context(client)
+            client = Client([url], timeout_s=self._timeout_s, rest_s=0.0, **self._login)
+            self._clients[node] = await self._open.enter_async_context(client)
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self._open.aclose()
 
+    def client(self, node: str) -> Client:
+        """The client that asks this node, and no other."""
+        return self._clients[node]
+
     async def figures(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
         """The numbers in `/stats` of each node that answers, and how many nodes it sees `up`."""
 
         async def of(node: str) -> dict[str, float]:
-            eye = self._eyes[node]
-            stats, up = await asyncio.gather(eye.stats(), self.up(node))
+            stats, up = await asyncio.gather(self.client(node).stats(), self.up(node))
             numbers = {
                 name: value
                 for name, value in stats.items()
@@ -85,9 +97,19 @@ class Observer:
         return await self._named(node, "state", "member")
 
     async def _named(self, node: str, field: str, value: str) -> frozenset[str]:
-        report = await self._eyes[node].members()
+        report = await self.client(node).members()
         members = cast("Sequence[Mapping[str, object]]", report["members"])
         return frozenset(_names(node, [m for m in members if m[field] == value]))
+
+    async def hints(self, node: str) -> dict[str, int]:
+        """How many hints a node holds, by the node that they are for. Raises `DynamoError`."""
+        held = parse_report(await self.client(node).hints(), Hints).hints
+        return {kept.target: kept.hints for kept in held if kept.hints}
+
+    async def primaries(self, node: str) -> list[Sequence[str]]:
+        """Like `replicas`, but only as many as a bucket has by default."""
+        n_val = parse_report(await self.client(node).ring(), RingTable).n_val
+        return [replicas[:n_val] for replicas in await self.replicas(node)]
 
     async def replicas(self, node: str) -> Sequence[Sequence[str]]:
         """The nodes that serve each partition, as a node sees it.
@@ -96,7 +118,7 @@ class Observer:
             ClusterError: it does not say.
         """
         try:
-            return decode_table(await self._eyes[node].placement()).replicas
+            return decode_table(await self.client(node).placement()).replicas
         except DynamoError as error:
             raise ClusterError(f"{node} does not tell the placement: {error}") from error
 
@@ -112,7 +134,7 @@ class Observer:
             primaries: tuple[str, ...] = ()
             stand_ins: tuple[str, ...] = ()
             for node in first_of_each(nodes):
-                found = await self._eyes[node].bucket(bucket, bucket_type=bucket_type).locate(key)
+                found = await self.client(node).bucket(bucket, bucket_type=bucket_type).locate(key)
                 primaries += _names(node, found["primaries"])
                 stand_ins += _names(node, found["stand_ins"])
             return Placement(bucket=bucket, key=key, primaries=primaries, stand_ins=stand_ins)
@@ -175,7 +197,7 @@ class Observer:
 
     async def _has_equal_trees(self, node: str) -> bool:
         with suppress(DynamoError):
-            report = await self._eyes[node].divergence(keys_max=1)
+            report = await self.client(node).divergence(keys_max=1)
             partitions = cast("Sequence[Mapping[str, object]]", report["partitions"])
             return report["equal"] is True and not any(part["silent"] for part in partitions)
         return False
@@ -183,7 +205,7 @@ class Observer:
     async def _local(self, node: str, place: ObjectKey) -> Mapping[str, object]:
         """A node's own report of an object."""
         bucket_type, bucket, key = place
-        return await self._eyes[node].bucket(bucket, bucket_type=bucket_type).local(key)
+        return await self.client(node).bucket(bucket, bucket_type=bucket_type).local(key)
 
     async def _held(self, node: str, place: ObjectKey, primary: bool) -> ReplicaState:
         _, bucket, key = place

@@ -52,7 +52,6 @@ class Experiment(ABC):
         safety: the experiment's own safety checks, which each trial must pass however busy the
             machine is.
         expect: functions that derive further findings from the trials.
-        is_simulable: its `perform` does only what its trial plans declare, so it can be simulated.
     """
 
     id: ClassVar[str]
@@ -66,7 +65,6 @@ class Experiment(ABC):
     calm_trials: ClassVar[frozenset[str]] = frozenset()
     safety: ClassVar[Sequence[Callable[[Trial], RuleOutcome]]] = ()
     expect: ClassVar[Sequence[Expectation]] = ()
-    is_simulable: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
         if not hasattr(cls, "title"):

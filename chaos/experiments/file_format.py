@@ -9,7 +9,8 @@ from msgspec import Meta, Struct
 
 from chaos.checkers.recordings.modes import ConsistencyMode, N
 from chaos.errors import SettingError
-from chaos.faults.fault import FaultSpec
+from chaos.faults.fault import Fault
+from chaos.faults.kinds import Scope
 from dynamo.core.typos import suspected_name
 
 TEMPLATE: Final = """\
@@ -22,8 +23,8 @@ rate_hz = 25
 keys = 40
 read_fraction = 0.5
 
-# Also: "cut n1 n2 --one-way", "delay n1 --ms 200", "kill n1", "pause n1", "lose-replies n1" and
-# "clock n1 +30". Repeat the table for more faults.
+# Also: "cut n1 n2 --one-way", "delay n1 --ms 200", "kill n1", "pause n1", "lose-replies n1",
+# "clock n1 +30", "fill-disk n1", "wipe n1" and more. Repeat the table for more faults.
 [[faults]]
 fault = "split n1,n2 n3,n4,n5"
 at_s = 0
@@ -45,8 +46,6 @@ pr = 2                  # so many of the answers must come from primaries
 pw = 2
 expect = { stale_max = 0, lost_max = 0 }
 """
-
-PROCESS_VERBS: Final = ("clock", "kill", "pause")
 
 _TABLES_MAX: Final = 20
 
@@ -128,9 +127,9 @@ class ExperimentFile(Struct, frozen=True):
         """The names of the nodes: n1, n2, ..."""
         return tuple(f"n{number}" for number in range(1, self.nodes + 1))
 
-    def spec(self, timed: FaultTable) -> FaultSpec:
+    def spec(self, timed: FaultTable) -> Fault:
         """Parse one of the file's faults. The nodes that a split omits become one more side."""
-        return FaultSpec.parse(timed.fault).among(self.names)
+        return Fault.parse(timed.fault).among(self.names)
 
 
 _PLACES: Final[Mapping[type[Struct], str]] = {
@@ -150,13 +149,13 @@ def checked(tables: Mapping[str, object]) -> ExperimentFile:
             fault = file.spec(timed)
         except SettingError as error:
             raise SettingError(f"[[faults]] number {number}: {error}") from None
-        if fault.verb in ("delay", "clock") and not (fault.delay_ms or fault.offset_s):
+        if fault.has_no_effect:
             raise SettingError(f"[[faults]] number {number}: `{fault}` breaks nothing")
     for (first, a), (second, b) in combinations(enumerate(file.faults, start=1), 2):
         one, other = file.spec(a), file.spec(b)
         is_at_once = a.at_s < b.at_s + b.lasts_s and b.at_s < a.at_s + a.lasts_s
         shared = sorted({*one.nodes} & {*other.nodes})
-        if is_at_once and shared and {one.verb, other.verb} <= {*PROCESS_VERBS}:
+        if is_at_once and shared and {one.scope, other.scope} <= {Scope.PROCESS, Scope.CLOCK}:
             raise SettingError(
                 f"[[faults]] number {first} and {second}: both stop {shared[0]} at the same time;"
                 " give one a later at_s"

@@ -1,10 +1,8 @@
 """Builds an experiment from a user's file. The texts of its report are generated from the file."""
 
-import asyncio
 import shlex
-from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from dataclasses import replace
 from string import ascii_uppercase
 from typing import ClassVar, Final
 
@@ -15,26 +13,21 @@ from chaos.checkers.rules import lost_writes
 from chaos.checkers.rules.last_write_wins import lost_updates
 from chaos.checkers.rules.staleness import read_checks, within
 from chaos.checkers.support.messages import listed, stated
-from chaos.clusters.proxies.toxiproxy.api import task_group
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.file_format import PROCESS_VERBS, ExperimentFile, FaultTable, Quorum
+from chaos.experiments.file_format import ExperimentFile, FaultTable, Quorum
 from chaos.experiments.measurements.availability import TAIL_S, as_the_ring_says
-from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan, crew, in_each
-from chaos.experiments.trial.run_plan import traffics_of
-from chaos.faults.fault import FaultSpec
-from chaos.faults.links import CutKind, preferred
-from chaos.faults.plans import Scheduled
+from chaos.faults.kinds import Scope, kinds_in
+from chaos.faults.links import preferred
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.registers import Registers
 
-_PREDICTABLE_FAULT_KINDS: Final = frozenset({"split", "cut", "kill", "pause"})
+_PREDICTABLE_KINDS: Final = frozenset({*kinds_in(Scope.CUT), "kill", "pause"})
 _MEASURES: Final = {
     "refused": "requests are refused",
     "stale": "reads are stale",
     "lost": "acknowledged writes are lost",
 }
-
-_StartAndDuration = tuple[float, float]
 
 
 class FromFile(Experiment):
@@ -52,7 +45,6 @@ class FromFile(Experiment):
         "Buckets with siblings lose no acknowledged write, no deleted value comes back, and"
         " replicas converge."
     )
-    is_simulable = True
     file: ClassVar[ExperimentFile]
     path: ClassVar[str]
     text: ClassVar[str]
@@ -62,16 +54,16 @@ class FromFile(Experiment):
         return f"dynamo chaos run {shlex.quote(self.path)}"
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        file, steps, load = self.file, _steps(self.file), self.file.load
+        file, load = self.file, self.file.load
         specs = [file.spec(timed) for timed in file.faults]
-        splits = [fault for fault in specs if fault.verb == "split"]
+        splits = [fault for fault in specs if fault.kind == "split"]
         sides = dict(zip(ascii_uppercase, splits[0].groups, strict=False)) if splits else {}
         sides = sides or {"all": file.names}
         # An application's clients would fail over. The lab's clients do not, so they avoid the
         # nodes that will be killed or paused.
-        down = {node for fault in specs if fault.verb in ("kill", "pause") for node in fault.nodes}
+        down = {node for fault in specs if fault.scope is Scope.PROCESS for node in fault.nodes}
         clients = crew({side: [n for n in of if n not in down] or of for side, of in sides.items()})
-        names, kind = [client.name for client in clients], CutKind(preferred(cuts))
+        how = preferred(cuts)
         modes = [quorum.mode for quorum in file.quorums]
         plan = TrialPlan(
             name="faults",
@@ -83,38 +75,18 @@ class FromFile(Experiment):
                 modes, Registers, load.rate_hz, keys=load.keys, read_fraction=load.read_fraction
             ),
             faults=[
-                Scheduled(fault=plan, at_s=at_s, lasts_s=lasts_s, once_known=len(steps) == 1)
-                for (at_s, lasts_s), faults in steps.items()
-                for fault in faults
-                for plan in fault.plans(file.names, names, kind)
+                ScheduledFault(
+                    replace(fault, how=how)
+                    if fault.scope is Scope.CUT and not fault.how
+                    else fault,
+                    timed.lasts_s,
+                    at_s=timed.at_s,
+                    after_detection=_is_predictable(file),
+                )
+                for timed, fault in zip(file.faults, specs, strict=True)
             ],
         )
         return (plan,)
-
-    async def perform(self, stage: TrialContext) -> None:
-        # This does not use `playing.play`, because that stops only one node at a time.
-        plan, locks = stage.plan, defaultdict[str, asyncio.Lock](asyncio.Lock)
-
-        async def step(time: _StartAndDuration, faults: Sequence[FaultSpec]) -> None:
-            await asyncio.sleep(time[0])
-            own = [each for each in plan.faults if (each.at_s, each.lasts_s) == time]
-            stopped = (node for one in faults if one.verb in PROCESS_VERBS for node in one.nodes)
-            async with AsyncExitStack() as stack:
-                # The node may still be restarting after an earlier fault.
-                for node in sorted(stopped):
-                    await stack.enter_async_context(locks[node])
-                for each in own:
-                    await stack.enter_async_context(stage.broken(each.fault))
-                if own[0].once_known and _is_predictable(self.file):
-                    await stage.noticed()
-                await stage.last(time[1], listed([fault.sentence for fault in faults]))
-
-        async with stage.load(*traffics_of(plan)):
-            await stage.last(plan.calm_s, "all is well")
-            async with task_group() as group:
-                for time, faults in _steps(self.file).items():
-                    group.create_task(step(time, faults))
-            await stage.last(plan.after_s, "all is mended")
 
     def conclude(self, recording: Recording) -> Findings:
         [trial] = recording.trials
@@ -149,25 +121,11 @@ def _caption(file: ExperimentFile, timed: FaultTable) -> str:
     return f"{after} {timed.lasts_s:g} s, {file.spec(timed).sentence}."
 
 
-def _steps(file: ExperimentFile) -> dict[_StartAndDuration, list[FaultSpec]]:
-    """Group the file's faults by their (start, duration).
-
-    The faults of a group end in reverse order. Restarts are slow, so clock faults and kills are
-    listed first and end last. Kills are merged into one fault, so that the nodes restart in
-    parallel.
-    """
-    steps, order = defaultdict[_StartAndDuration, list[FaultSpec]](list), {"clock": 0, "kill": 1}
-    for timed in sorted(file.faults, key=lambda timed: order.get(file.spec(timed).verb, 2)):
-        fault, step = file.spec(timed), steps[timed.at_s, timed.lasts_s]
-        if step and fault.verb == step[-1].verb == "kill":
-            fault = FaultSpec("kill", (step.pop().nodes + fault.nodes,))
-        step.append(fault)
-    return steps
-
-
 def _is_predictable(file: ExperimentFile) -> bool:
-    verbs = {file.spec(timed).verb for timed in file.faults}
-    return len(_steps(file)) == 1 and verbs <= _PREDICTABLE_FAULT_KINDS
+    times = {(timed.at_s, timed.lasts_s) for timed in file.faults}
+    faults = [file.spec(timed) for timed in file.faults]
+    hows = {fault.how for fault in faults if fault.scope is Scope.CUT}
+    return len(times) == 1 >= len(hows) and all(one.kind in _PREDICTABLE_KINDS for one in faults)
 
 
 def _expectation(quorum: Quorum, measure: str) -> str:

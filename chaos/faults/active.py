@@ -1,75 +1,111 @@
-"""The set of active faults. They can overlap, and each can be ended separately. No IO."""
+"""The set of active faults, and the state of links and nodes that follows from it. No IO."""
 
-from collections.abc import Collection
-from typing import Final
+from collections.abc import Collection, Iterator, Sequence
 
-from chaos.faults.fault import VERBS, FaultSpec, parse_groups
-from chaos.faults.links import Direction, split
-
-CUTS: Final = ("split", "cut")
-STOP_VERBS: Final = ("kill", "pause")
+from chaos.faults import links
+from chaos.faults.fault import Fault, parse_groups
+from chaos.faults.kinds import KINDS, Scope, kinds_in
+from chaos.faults.links import CutKind, Direction, Link, LinkEffect, Toxic, TrafficKind
 
 Target = Direction | str
-"""What a fault affects: the traffic from one node to another (`Direction`), or a node by name."""
+"""What a fault affects: the traffic in one direction, or a node by name."""
 
 
 class ActiveFaults:
-    """The active faults, oldest first, each with the links or nodes that it still affects."""
+    """The active faults, oldest first. They can overlap, and each can be ended separately.
+
+    Where two faults of one kind meet, the newer one counts.
+    """
 
     def __init__(self) -> None:
-        self._faults: dict[object, tuple[FaultSpec, frozenset[Target]]] = {}
+        self._faults: dict[object, tuple[Fault, frozenset[Target]]] = {}
 
     def __contains__(self, key: object) -> bool:
         return key in self._faults
 
-    def begin(self, key: object, fault: FaultSpec, nodes: Collection[str]) -> None:
+    def __iter__(self) -> Iterator[tuple[Fault, frozenset[Target]]]:
+        """Each fault with the directions or nodes that it still affects."""
+        return iter(self._faults.values())
+
+    def begin(
+        self, key: object, fault: Fault, nodes: Collection[str], clients: Collection[str] = ()
+    ) -> None:
         """Add a fault, which `undo(key)` ends.
 
-        Without a key, the fault replaces earlier faults of its kind: a split replaces all splits
-        and cuts, and any other fault replaces them only on the links or nodes that it affects.
+        Without a key, the fault replaces earlier faults of its kind: a split replaces all cuts,
+        and any other fault replaces them only on the links or nodes that it affects.
         """
-        targets = frozenset[Target](fault.ways(nodes) or fault.nodes)
+        targets = frozenset[Target](fault.directions(nodes, clients) or fault.nodes)
         if key is None:
-            verbs = CUTS if fault.verb in CUTS else [fault.verb]
-            self.end(verbs, None if fault.verb == "split" else targets)
+            kinds = kinds_in(Scope.CUT) if fault.scope is Scope.CUT else [fault.kind]
+            self.end(kinds, None if fault.kind == "split" else targets)
         self._faults[key or object()] = (fault, targets)
 
-    def undo(self, key: object) -> tuple[str, ...]:
-        """End the fault with this key, if still active. Returns the nodes that it affected."""
-        _, targets = self._faults.pop(key, (None, ()))
-        return tuple(target for target in targets if isinstance(target, str))
+    def undo(self, key: object) -> None:
+        """End the fault with this key, if it is still active."""
+        self._faults.pop(key, None)
 
-    def end(self, verbs: Collection[str], targets: Collection[Target] | None = None) -> None:
-        """End the faults of the kinds in `verbs` on `targets`, or everywhere if that is None."""
+    def end(
+        self, kinds: Collection[str] = KINDS, targets: Collection[Target] | None = None
+    ) -> None:
+        """End the faults of these kinds on `targets`, or everywhere if that is None."""
         for key, (fault, own) in list(self._faults.items()):
-            if fault.verb not in verbs:
+            if fault.kind not in kinds:
                 continue
             if targets is not None and (left := own.difference(targets)):
                 self._faults[key] = (fault, left)
             else:
                 del self._faults[key]
 
-    def heal(self, source: str, target: str, nodes: Collection[str]) -> None:
-        """End the faults between `source` and `target`, except for kills and pauses.
+    def end_between(
+        self, source: str, target: str, nodes: Collection[str], clients: Collection[str] = ()
+    ) -> None:
+        """End the faults between `source` and `target`, except for those that stop nodes.
 
         Without `target`, end all faults of `source`. Without either, end the faults of all nodes.
         """
         targets: set[Target] | None = None
         if source or target:
-            groups = parse_groups([source, target] if target else [source], nodes)
-            targets = {*split(groups)} if target else {*split([*groups, nodes]), *groups[0]}
-        self.end(VERBS.keys() - STOP_VERBS, targets)
+            sides = parse_groups([source, target] if target else [source], nodes)
+            between = links.split(sides if target else [*sides, [*nodes, *clients]])
+            targets = {one for traffic in TrafficKind for one in links.only(traffic, between)}
+            targets.update(() if target else sides[0])
+        self.end(KINDS.keys() - kinds_in(Scope.PROCESS), targets)
 
-    def faults_by_direction(self, *verbs: str) -> dict[Direction, FaultSpec]:
-        """For each affected link direction, the newest fault of the kinds in `verbs`."""
+    def on_node(self, node: str) -> dict[str, Fault]:
+        """The faults of one node, by kind."""
+        return {fault.kind: fault for fault, targets in self if node in targets}
+
+    def by_direction(self, kinds: Sequence[str]) -> dict[Direction, Fault]:
+        """For each affected direction, the newest fault of these kinds, unless it has no effect."""
+        newest = {one: fault for fault, targets in self if fault.kind in kinds for one in targets}
         return {
-            way: fault for way, fault in self._last(verbs).items() if isinstance(way, Direction)
+            target: fault
+            for target, fault in newest.items()
+            if isinstance(target, Direction) and not fault.has_no_effect
         }
 
-    def faults_by_node(self, *verbs: str) -> dict[str, FaultSpec]:
-        """For each affected node, the newest fault of the kinds in `verbs`."""
-        return {node: fault for node, fault in self._last(verbs).items() if isinstance(node, str)}
+    def cuts(self) -> dict[CutKind, set[Direction]]:
+        """The directions that are cut, by what happens to their bytes."""
+        found: dict[CutKind, set[Direction]] = {}
+        for fault, targets in self:
+            if fault.scope is Scope.CUT:
+                directions = (one for one in targets if isinstance(one, Direction))
+                found.setdefault(fault.cut_kind, set()).update(directions)
+        return found
 
-    def _last(self, verbs: Collection[str]) -> dict[Target, FaultSpec]:
-        chosen = (each for each in self._faults.values() if each[0].verb in verbs)
-        return {target: fault for fault, targets in chosen for target in targets}
+    def link_effect(self, existing: Collection[Link]) -> LinkEffect:
+        """What all faults together do to these links."""
+        toxics: dict[Link, dict[str, Toxic]] = {}
+        for kind in kinds_in(Scope.TRAFFIC):
+            for direction, fault in sorted(self.by_direction([kind]).items()):
+                for link, stream in direction.streams:
+                    if link in existing and (toxic := fault.make_toxic(stream)):
+                        toxics.setdefault(link, {})[f"{kind}_{stream}"] = toxic
+        refused = frozenset[Link]()
+        for how, directions in self.cuts().items():
+            effect = links.cut(directions, how, existing)
+            refused |= effect.refused
+            for link, named in effect.toxics.items():
+                toxics.setdefault(link, {}).update(named)
+        return LinkEffect(refused=refused, toxics=toxics)

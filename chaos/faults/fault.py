@@ -1,252 +1,251 @@
-"""The text syntax of faults, shared by the demo, the pytest fixtures and experiment files.
+"""A fault as a value, with its words, its parser and its sentence. `kinds.py` has the table.
 
-    fault = FaultSpec.parse("split n1,n2").among(["n1", "n2", "n3", "n4", "n5"])
-    str(fault)        # split n1,n2 n3,n4,n5
-    fault.sentence    # n1 and n2 are cut off from n3, n4 and n5
-    fault.call        # split("n1,n2", "n3,n4,n5")
-
-A fault's first word is its *verb*. `VERBS` has an entry for each, which defines all these forms.
+fault = Fault.parse("split n1,n2").among(["n1", "n2", "n3", "n4", "n5"])
+str(fault)        # split n1,n2 n3,n4,n5
+fault.sentence    # n1 and n2 are cut off from n3, n4 and n5
+fault.call        # split("n1,n2", "n3,n4,n5")
 """
 
 import json
 import re
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple
+from typing import Any, Final, Self
 
 from chaos.errors import SettingError
 from chaos.faults import links
-from chaos.faults.links import CutKind, Direction, Link, Stream, Toxic
-from chaos.faults.plans import ClockOff, Cut, Disturbed, FaultPlan, Killed, Paused
+from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, Scope
+from chaos.faults.links import CutKind, Direction, Link, Stream, Toxic, TrafficKind
 from dynamo.core.reports.wording import list_nodes, subject_and_verb
 from dynamo.core.typos import suspected_name
 
-DELAY_MS_DEFAULT: Final = 200
-DELAY_MS_MAX: Final = 5000
-CLOCK_OFFSET_S_MAX: Final = 86_400
-
-LOST_REPLY: Final = links.reset_peer(Stream.DOWNSTREAM)
-"""The toxic for `lose-replies`. It resets the connection instead of dropping the reply silently, so
-that a client without a timeout does not hang."""
-
 Group = tuple[str, ...]
+
+_FLAGS: Final = {option.flag: name for name, option in OPTIONS.items()}
 
 
 @dataclass(frozen=True, slots=True)
-class FaultSpec:
+class Fault:
     """One fault, without its start and duration. Invalid fields raise `SettingError`.
 
+    A fault of links with one group affects the links between that group and all other nodes.
+
     Attributes:
-        verb: a key of `VERBS`.
-        groups: the groups of nodes that follow the verb.
-        one_way: for `cut`: only what the first group sends is dropped.
-        delay_ms: for `delay`: the added latency in each direction.
-        offset_s: for `clock`: how far the nodes' clocks are ahead.
+        kind: a key of `KINDS`.
+        groups: the groups of nodes that follow it. An experiment may name its clients too.
+        one_way: only what the first group sends is affected.
+        only: only `requests` are affected, or only `replies`.
+        how: what a cut does with the bytes (`CutKind`); by default it drops them.
+        offset_s: how far the nodes' clocks are ahead.
     """
 
-    verb: str
+    kind: str
     groups: tuple[Group, ...]
     one_way: bool = False
+    only: str = ""
+    how: str = ""
     delay_ms: int = 0
+    jitter_ms: int = 0
+    kb_per_s: int = 0
+    size_bytes: int = 0
     offset_s: float = 0.0
 
     def __post_init__(self) -> None:
-        row = _verb_named(self.verb)
-        extras = {name for name in ("one_way", "delay_ms", "offset_s") if getattr(self, name)}
-        if len(self.groups) not in row.groups or extras - {row.extra}:
-            raise _misspelled(self.verb)
+        row = find_kind(self.kind)
+        given = {name for name in OPTIONS if getattr(self, name)}
+        groups_max = 2 if self.one_way else row.groups[-1]
+        if not row.groups[0] <= len(self.groups) <= groups_max or given - row.options.keys():
+            raise _usage_error(self.kind)
         _require_distinct(self.nodes)
-        if not (type(self.delay_ms) is int and 0 <= self.delay_ms <= DELAY_MS_MAX):
-            raise SettingError(f"a delay is from 0 to {DELAY_MS_MAX} whole ms; for more, use cut")
-        if not abs(self.offset_s) <= CLOCK_OFFSET_S_MAX:
-            raise SettingError(f"a clock can be wrong by up to {CLOCK_OFFSET_S_MAX} s")
+        for name, value in self.options.items():
+            if not OPTIONS[name].allows(value):
+                raise SettingError(OPTIONS[name].rule)
+        if self.jitter_ms > self.delay_ms:
+            raise SettingError(f"a delay of {self.delay_ms} ms cannot vary by {self.jitter_ms} ms")
+        if self.only == TrafficKind.REPLIES and self.how == CutKind.REFUSE:
+            raise SettingError("replies alone cannot be refused, only dropped or stalled")
 
     @classmethod
-    def of(
-        cls, verb: str, *groups: str, one_way: bool = False, delay_ms: int = 0, offset_s: float = 0
-    ) -> "FaultSpec":
-        """Create a fault from groups of nodes that are given as strings, such as "n1,n2"."""
-        return cls(verb, tuple(map(_names_in, groups)), one_way, delay_ms, offset_s)
+    def of(cls, kind: str, *groups: str | Sequence[str], **options: Any) -> Self:  # noqa: ANN401
+        """Create a fault with the defaults of its kind. A group is a text, or a list."""
+        if not options.keys() <= OPTIONS.keys():
+            raise _usage_error(kind)
+        return cls(kind, tuple(map(_names_in, groups)), **{**find_kind(kind).options, **options})
 
     @classmethod
-    def parse(cls, text: str) -> "FaultSpec":
+    def on_stream(cls, kind: str, link: Link, stream: Stream, **options: Any) -> Self:  # noqa: ANN401
+        """Create a fault of the requests on one link, or of the replies to them."""
+        ends, only = (link, "requests") if stream is Stream.UPSTREAM else (link[::-1], "replies")
+        return cls.of(kind, *ends, one_way=True, only=only, **options)
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
         """Parse text such as "cut n1 n2 --one-way", as `str` writes it. Raises `SettingError`."""
-        verb, *words = re.sub(r"\s*,\s*", ",", text).replace("--ms=", "--ms ").split() or [""]
-        extra, one_way, delay_ms, offset_s = _verb_named(verb).extra, False, 0, 0.0
+        kind, *words = re.sub(r"(--[\w-]+)=", r"\1 ", re.sub(r"\s*,\s*", ",", text)).split() or [""]
+        row, groups, options = find_kind(kind), list[str](), dict[str, Any]()
         try:
-            if extra == "one_way" and (one_way := "--one-way" in words):
-                words.remove("--one-way")
-            elif extra == "delay_ms" and "--ms" in words:
-                delay_ms = int(words.pop(words.index("--ms") + 1))
-                words.remove("--ms")
-            elif extra == "delay_ms":
-                delay_ms = DELAY_MS_DEFAULT
-            elif extra == "offset_s":
-                offset_s = float(words.pop())
-        except (IndexError, ValueError):
-            raise _misspelled(verb) from None
-        if any(word.startswith("-") for word in words):
-            raise _misspelled(verb)
-        return cls.of(verb, *words, one_way=one_way, delay_ms=delay_ms, offset_s=offset_s)
+            if _FLAGS[""] in row.options:
+                options[_FLAGS[""]] = float(words.pop())
+            while words:
+                if not (word := words.pop(0)).startswith("-"):
+                    groups.append(word)
+                    continue
+                name = _FLAGS[word]
+                if name in options or name not in row.options:
+                    raise _usage_error(kind)
+                value_type = OPTIONS[name].value_type
+                options[name] = value_type is bool or value_type(words.pop(0))
+        except (LookupError, ValueError):
+            raise _usage_error(kind) from None
+        return cls.of(kind, *groups, **options)
 
     def __str__(self) -> str:
-        extras = {
-            "one_way": "--one-way" * self.one_way,
-            "delay_ms": f"--ms {self.delay_ms}",
-            "offset_s": f"{self.offset_s:+.10g}",
-        }
-        words = [self.verb, *map(",".join, self.groups), extras.get(VERBS[self.verb].extra)]
-        return " ".join(filter(None, words))
+        words = [self.kind, *map(",".join, self.groups)]
+        for name, value in self._written_options.items():
+            flag = OPTIONS[name].flag
+            words.append(f"{value:+.10g}" if not flag else flag + f" {value}" * (value is not True))
+        return " ".join(words)
 
     @property
     def call(self) -> str:
         """The Python source of the fixture call that injects this fault, such as `kill("n1")`."""
-        extras = {
-            "one_way": "one_way=True" * self.one_way,
-            "delay_ms": f"delay_ms={self.delay_ms}",
-            "offset_s": f"offset_s={self.offset_s:.10g}",
-        }
-        groups = (json.dumps(",".join(group)) for group in self.groups)
-        arguments = filter(None, [*groups, extras.get(VERBS[self.verb].extra)])
-        return f"{self.verb.replace('-', '_')}({', '.join(arguments)})"
+        arguments = [json.dumps(",".join(group)) for group in self.groups]
+        for name, value in self._written_options.items():
+            text = f"{value:.10g}" if isinstance(value, float) else str(value)
+            arguments.append(f"{name}={json.dumps(text) if isinstance(value, str) else text}")
+        return f"{self.kind.replace('-', '_')}({', '.join(arguments)})"
 
     @property
     def sentence(self) -> str:
         """The fault in English, such as "n1 is killed", without a full stop."""
-        return VERBS[self.verb].sentence(self)
+        text = KINDS[self.kind].sentence.format(**self.options, **_phrases(self))
+        return f"{text} (links {links.PAST[CutKind(self.how)]})" if self.how else text
+
+    @property
+    def scope(self) -> Scope:
+        """What it breaks."""
+        return KINDS[self.kind].scope
+
+    @property
+    def is_of_links(self) -> bool:
+        """Whether it breaks links, and not nodes."""
+        return self.scope in (Scope.CUT, Scope.TRAFFIC)
+
+    @property
+    def has_no_effect(self) -> bool:
+        """Whether it is a delay or a clock offset of 0, which only overrides an earlier one."""
+        return self.kind in ("delay", "clock") and not (self.delay_ms or self.offset_s)
 
     @property
     def nodes(self) -> Group:
         """All nodes in the fault's groups."""
         return tuple(node for group in self.groups for node in group)
 
-    def among(self, nodes: Collection[str]) -> "FaultSpec":
+    @property
+    def options(self) -> Mapping[str, Any]:
+        """The values of the options that its kind takes."""
+        return {name: getattr(self, name) for name in KINDS[self.kind].options}
+
+    @property
+    def _written_options(self) -> Mapping[str, Any]:
+        defaults = KINDS[self.kind].options
+        return {
+            name: value
+            for name, value in self.options.items()
+            if value or defaults[name] or not OPTIONS[name].flag
+        }
+
+    @property
+    def cut_kind(self) -> CutKind:
+        """What a cut does with the bytes."""
+        return CutKind(self.how or CutKind.DROP)
+
+    def make_toxic(self, stream: Stream) -> Toxic | None:
+        """What the fault does to a stream that it affects; None for a cut or a fault of nodes."""
+        toxic = KINDS[self.kind].toxic
+        return toxic and toxic(stream, **self.options)
+
+    def for_each_node(self) -> list[Self]:
+        """The same fault of nodes, once for each of its nodes."""
+        return [replace(self, groups=((node,),)) for node in self.nodes]
+
+    def among(self, nodes: Collection[str], clients: Collection[str] = ()) -> Self:
         """Validate the fault for a cluster of `nodes`. Nodes that a split omits become a new side.
 
         Raises:
             SettingError: the fault names an unknown node, or would have no effect.
         """
-        _require_known(self.nodes, nodes)
+        _require_known([name for name in self.nodes if name not in clients], nodes)
         rest = tuple(node for node in nodes if node not in self.nodes)
-        if len(self.groups) == 1 and not rest and self.verb == "split":
+        if self.kind == "ring":
+            links.majorities_ring(self.nodes)
+        elif self.kind == "split" and (rest or len(self.groups) > 1):
+            return replace(self, groups=(*self.groups, rest)) if rest else self
+        elif self.kind == "split":
             raise SettingError("a split needs two sides, such as: n1,n2 n3,n4,n5")
-        if len(nodes) == 1 and self.verb == "delay":
-            raise SettingError(f"{self.nodes[0]} has no link to another node; add one first")
-        return replace(self, groups=(*self.groups, rest)) if rest and self.verb == "split" else self
+        elif self.is_of_links and self.kind != "lose-replies" and not (rest or self.groups[1:]):
+            raise SettingError(f"{','.join(self.nodes)} has no link to another node; add one first")
+        return self
 
-    def ways(self, nodes: Collection[str]) -> frozenset[Direction]:
-        """The link directions that a split, cut or delay affects; empty for other faults."""
-        groups = self.among(nodes).groups
-        if self.verb == "delay" and len(groups) == 1:
-            return links.split([*groups, nodes])
-        return links.one_way(*groups) if self.one_way else links.split(groups)
-
-    def plans(
-        self, nodes: Collection[str], clients: Collection[str] = (), kind: CutKind = CutKind.DROP
-    ) -> tuple[FaultPlan, ...]:
-        """The `FaultPlan`s that together implement this fault. `lose-replies` needs `clients`."""
-        return tuple(VERBS[self.verb].plans(self.among(nodes), _PlanContext(nodes, clients, kind)))
-
-
-class _PlanContext(NamedTuple):
-    nodes: Collection[str]
-    clients: Collection[str]
-    kind: CutKind
+    def directions(
+        self, nodes: Collection[str], clients: Collection[str] = ()
+    ) -> frozenset[Direction]:
+        """The directions that a fault of links affects; none for a fault of nodes."""
+        sides = self.among(nodes, clients).groups
+        if not self.is_of_links:
+            return frozenset()
+        if self.kind == "ring":
+            return links.majorities_ring(self.nodes)
+        if self.kind == "lose-replies":
+            return links.only(TrafficKind.REPLIES, links.one_way(self.nodes, clients))
+        if len(sides) == 1:
+            sides = (*sides, tuple(node for node in nodes if node not in self.nodes))
+        found = links.one_way(*sides) if self.one_way else links.split(sides)
+        at_nodes = (one for one in found if one.source in nodes or one.target in nodes)
+        return links.only(TrafficKind(self.only or TrafficKind.ALL), at_nodes)
 
 
-class Verb(NamedTuple):
-    """A kind of fault.
-
-    Attributes:
-        example: correct usage, shown in the message for a syntax error.
-        groups: how many groups of nodes it takes.
-        extra: the name of the optional `FaultSpec` field that this kind uses, such as `delay_ms`;
-            "" if it uses none.
-    """
-
-    example: str
-    groups: range
-    sentence: Callable[[FaultSpec], str]
-    plans: Callable[[FaultSpec, _PlanContext], Iterable[FaultPlan]]
-    extra: str = ""
-
-
-def _are(fault: FaultSpec) -> str:
-    return subject_and_verb(fault.groups[0], "is", "are")
-
-
-def _others(fault: FaultSpec) -> str:
-    return list_nodes(fault.groups[1]) if fault.groups[1:] else "the other nodes"
-
-
-def _say_cut(fault: FaultSpec) -> str:
+def _phrases(fault: Fault) -> dict[str, str]:
+    """The phrases that the sentences of `KINDS` are made of."""
+    first, *others = fault.groups
+    second = list_nodes(others[0]) if others else "the other nodes"
+    sides = " | ".join(map(", ".join, fault.groups))
+    are, messages = subject_and_verb(first, "is", "are"), fault.only or "messages"
+    plural, verb = ("s", "are") if len(first) > 1 else ("", "is")
     if fault.one_way:
-        return f"{list_nodes(fault.groups[0])} cannot send to {_others(fault)}"
-    if len(fault.groups) > 2:
-        return f"the network is split into {' | '.join(map(', '.join, fault.groups))}"
-    return f"{_are(fault)} cut off from {_others(fault)}"
+        messages += f" from {list_nodes(first)} to {second}"
+    else:
+        messages += (
+            f" between {sides}" if others[1:] else f" between {', '.join(first)} and {second}"
+        )
+    if fault.only:
+        separation = f"{messages} are lost"
+    elif fault.one_way:
+        separation = f"{list_nodes(first)} cannot send to {second}"
+    else:
+        separation = f"the network is split into {sides}" if others[1:] else ""
+    offset = f"{abs(fault.offset_s):.10g} s {'behind' if fault.offset_s < 0 else 'ahead'}"
+    return {
+        "nodes": list_nodes(first),
+        "nodes_are": are,
+        "nodes_carry": subject_and_verb(first, "carries", "carry"),
+        "disks_are": f"the disk{plural} of {list_nodes(first)} {verb}",
+        "their_disks_are": "their disks are" if plural else "its disk is",
+        "clocks_are": f"the clock{plural} of {list_nodes(first)} {verb}",
+        "messages": messages,
+        "separation": separation or f"{are} cut off from {second}",
+        "delay": f"{fault.delay_ms}{f'±{fault.jitter_ms}' * bool(fault.jitter_ms)}",
+        "offset": offset if fault.offset_s else "right",
+    }
 
 
-def _say_delay(fault: FaultSpec) -> str:
-    between = f"between {', '.join(fault.groups[0])} and {_others(fault)}"
-    return f"messages {between} take {fault.delay_ms} ms longer"
-
-
-def _say_lost_replies(fault: FaultSpec) -> str:
-    carry = subject_and_verb(fault.nodes, "carries", "carry")
-    return f"{carry} out clients' requests, but the replies are lost"
-
-
-def _say_clock(fault: FaultSpec) -> str:
-    whose = "clock of {} is" if len(fault.nodes) == 1 else "clocks of {} are"
-    how = f"{abs(fault.offset_s):.10g} s {'behind' if fault.offset_s < 0 else 'ahead'}"
-    return f"the {whose.format(list_nodes(fault.nodes))} {how if fault.offset_s else 'right'}"
-
-
-def _cut(fault: FaultSpec, lab: _PlanContext) -> Iterable[FaultPlan]:
-    yield Cut(ways=fault.ways(lab.nodes), kind=lab.kind, said=fault.sentence)
-
-
-def _delay(fault: FaultSpec, lab: _PlanContext) -> Iterable[FaultPlan]:
-    toxics: dict[Link, list[Toxic]] = {}
-    for way in sorted(fault.ways(lab.nodes)):
-        for link, stream in way.streams:
-            toxics.setdefault(link, []).append(links.latency(stream, fault.delay_ms))
-    yield Disturbed(kind="latency", toxics=toxics, said=fault.sentence)
-
-
-def _lose_replies(fault: FaultSpec, lab: _PlanContext) -> Iterable[FaultPlan]:
-    toxics = {Link(client, node): [LOST_REPLY] for client in lab.clients for node in fault.nodes}
-    yield Disturbed(kind="reset", toxics=toxics, said=fault.sentence)
-
-
-_ONE: Final = range(1, 2)
-
-VERBS: Final = {
-    "split": Verb("split n1,n2 n3,n4,n5", range(1, 1000), _say_cut, _cut),
-    "cut": Verb("cut n1 n2 [--one-way]", range(2, 3), _say_cut, _cut, "one_way"),
-    "delay": Verb("delay n1 [n2] --ms 200", range(1, 3), _say_delay, _delay, "delay_ms"),
-    "kill": Verb(
-        "kill n1",
-        _ONE,
-        lambda fault: f"{_are(fault)} killed",
-        lambda fault, _: [Killed(nodes=fault.nodes)],
-    ),
-    "pause": Verb(
-        "pause n1",
-        _ONE,
-        lambda fault: f"{_are(fault)} paused",
-        lambda fault, _: [Paused(node=node) for node in fault.nodes],
-    ),
-    "lose-replies": Verb("lose-replies n1", _ONE, _say_lost_replies, _lose_replies),
-    "clock": Verb(
-        "clock n1 +30",
-        _ONE,
-        _say_clock,
-        lambda fault, _: [ClockOff(node=node, offset_s=fault.offset_s) for node in fault.nodes],
-        "offset_s",
-    ),
-}
+def find_kind(name: str) -> FaultKind:
+    """The row of a kind of fault. Raises `SettingError` if there is none."""
+    if name not in KINDS:
+        meant = suspected_name(name[:40], KINDS)
+        hint = f"did you mean {meant!r}?" if meant else f"the faults are {', '.join(KINDS)}"
+        raise SettingError(f"there is no fault {name!r:.40}; {hint}")
+    return KINDS[name]
 
 
 def parse_groups(groups: Iterable[str], known: Collection[str]) -> list[list[str]]:
@@ -263,9 +262,11 @@ def parse_groups(groups: Iterable[str], known: Collection[str]) -> list[list[str
 
 
 def _names_in(group: object) -> Group:
-    if not isinstance(group, str):
-        raise SettingError(f'a group of nodes is one text, such as "n1,n2", not {group!r:.40}')
-    return tuple(name.strip() for name in group.split(","))
+    if isinstance(group, str):
+        return tuple(name.strip() for name in group.split(","))
+    if isinstance(group, list | tuple) and group and all(isinstance(one, str) for one in group):
+        return tuple(group)
+    raise SettingError(f'a group of nodes is one text, such as "n1,n2", not {group!r:.40}')
 
 
 def _require_distinct(names: Sequence[str]) -> None:
@@ -284,13 +285,5 @@ def _require_known(names: Sequence[str], known: Collection[str]) -> None:
             raise SettingError(f"there is no node {name!r:.40}; the nodes are {','.join(known)}")
 
 
-def _verb_named(verb: str) -> Verb:
-    if verb not in VERBS:
-        meant = suspected_name(verb[:40], VERBS)
-        hint = f"did you mean {meant!r}?" if meant else f"the faults are {', '.join(VERBS)}"
-        raise SettingError(f"there is no fault {verb!r:.40}; {hint}")
-    return VERBS[verb]
-
-
-def _misspelled(verb: str) -> SettingError:
-    return SettingError(f"write this fault as `{VERBS[verb].example}`, and a group as n1,n2")
+def _usage_error(kind: str) -> SettingError:
+    return SettingError(f"write this fault as `{find_kind(kind).example}`, and a group as n1,n2")

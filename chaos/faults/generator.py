@@ -1,132 +1,176 @@
-"""Draws random faults for a seed, aimed at the requests seen in the fault-free run. No IO."""
+"""Draws random faults: for searches, `exec`, the soak and the store's own simulation tests. No IO.
 
-import random
-from collections.abc import Callable, Collection, Sequence
+A *shape* is one way to draw a fault. Some shapes aim at a request, and the others at any nodes. The
+shapes of cuts are Jepsen's. Each kind of fault that has no shape here is drawn for one node.
+"""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from random import Random
 from typing import Final, NamedTuple
 
-from chaos.faults.fault import FaultSpec, Group
-from chaos.simulation.requests import SeenRequest
-from chaos.testing.search.cases import FAULT_DURATIONS_S, Case, TimedFault
+from chaos.faults.fault import Fault, Group
+from chaos.faults.kinds import KINDS
 
-_EARLY_FAULT_FRACTION: Final = 0.2
-_BRIEF_FAULT_FRACTION: Final = 0.15
-"""The fraction of faults that last only for the next few requests; the others outlast timeouts and
-failure detection. For `lose-replies` it is the fraction of long faults."""
-
-_LONG_S: Final = (2.0, 2.0, 3.0, 5.0, 5.0, 8.0, 15.0)
-_LONG_SPLIT_DURATIONS_S: Final = (5.0, 5.0, 8.0)
-"""The durations to draw from for a long split. None is short, because both sides make progress only
-after the nodes have noticed the split."""
-
-_TOTAL_FAULT_S_MAX: Final = 8.0
-"""Once the faults of a seed last this long in total, further faults are brief, because simulating
-virtual time costs CPU."""
+DEFAULT_KINDS: Final = ("split", "cut", "delay", "kill", "pause", "lose-replies", "clock")
+"""What a search and `exec` draw unless they are told otherwise."""
 
 _CLOCK_OFFSETS_S: Final = (-300, -30, -5, 5, 30, 300)
 
 
-class _TargetRequest(NamedTuple):
-    """The request that a fault should hit: the `node` it was sent to, and its key's `primaries`.
+class FaultTarget(NamedTuple):
+    """What a fault is drawn for: a cluster of `nodes`, and a request in it.
 
-    `nodes` is the whole cluster, and `asked` has the nodes that received any request.
+    Attributes:
+        node: the node that gets the request.
+        primaries: those of the request's key.
+        asked: the nodes that get any request.
     """
 
-    rng: random.Random
+    rng: Random
     nodes: Sequence[str]
-    asked: Sequence[str]
-    node: str
-    primaries: Sequence[str]
+    node: str = ""
+    primaries: Sequence[str] = ()
+    asked: Sequence[str] = ()
+
+    @classmethod
+    def at_random(cls, rng: Random, nodes: Sequence[str]) -> "FaultTarget":
+        """A target where no request is known: one node, drawn evenly."""
+        node = rng.choice(nodes)
+        return cls(rng, nodes, node, [node], nodes)
 
     def group(self, names: Collection[str]) -> Group:
+        """These nodes, in the cluster's order."""
         return tuple(node for node in self.nodes if node in names)
 
-    def but(self, *names: str) -> list[str]:
+    def all_but(self, *names: str) -> list[str]:
+        """The other nodes."""
         return [node for node in self.nodes if node not in names]
 
-    def victims(self) -> Group:
+    def draw_victims(self) -> Group:
         """Draw the nodes to break: the node that gets the request, or some primaries of its key."""
         if self.rng.random() < 0.5:
             return (self.node,)
         return self.group(self.rng.sample(self.primaries, self.rng.randint(1, len(self.primaries))))
 
-    def split(self, side: Collection[str]) -> FaultSpec:
-        sides = self.group(side), self.group(self.but(*side))
-        return FaultSpec("split", tuple(sorted(sides, key=len)))
+    def split_off(self, side: Collection[str]) -> Fault:
+        """The split between these nodes and the others, with the smaller side first."""
+        sides = self.group(side), self.group(self.all_but(*side))
+        return Fault("split", tuple(sorted(sides, key=len)))
 
 
-def _separate_clients(aim: _TargetRequest) -> FaultSpec:
+Shape = Callable[[FaultTarget], Fault]
+
+
+# -- shapes that aim at a request ----------------------------------------------------------------
+
+
+def _separate_clients(aim: FaultTarget) -> Fault:
     """A split into about equal halves, which separates two nodes that clients send to."""
-    other = aim.rng.choice([node for node in aim.asked if node != aim.node] or aim.but(aim.node))
-    rest = aim.but(aim.node, other)
+    asked = [node for node in aim.asked if node != aim.node]
+    rest = aim.all_but(aim.node, aim.rng.choice(asked or aim.all_but(aim.node)))
     count = (len(rest) + aim.rng.randint(0, 1)) // 2
     sides = [[aim.node, *aim.rng.sample(rest, count)] for _ in range(4)]
     # Prefer a split with a primary of the key on each side, since a client may decline to update a
     # key when it reaches no primary.
-    return aim.split(max(sides, key=lambda side: 0 < len({*side} & {*aim.primaries}) < 3))
+    return aim.split_off(max(sides, key=lambda side: 0 < len({*side} & {*aim.primaries}) < 3))
 
 
-def _cut_primaries_off(aim: _TargetRequest) -> FaultSpec:
-    return aim.split([node for node in aim.primaries if node != aim.node] or aim.but(aim.node))
+def _other_primaries(aim: FaultTarget) -> Group:
+    return aim.group({*aim.primaries} - {aim.node} or aim.all_but(aim.node))
 
 
-def _isolate(aim: _TargetRequest) -> FaultSpec:
-    return aim.split([aim.rng.choice([aim.node, *aim.primaries])])
-
-
-def _cut_one_way(aim: _TargetRequest) -> FaultSpec:
-    groups = [(aim.node,), aim.group({*aim.primaries} - {aim.node} or aim.but(aim.node))]
+def _cut_one_way(aim: FaultTarget) -> Fault:
+    groups = [(aim.node,), _other_primaries(aim)]
     aim.rng.shuffle(groups)
-    return FaultSpec("cut", tuple(groups), one_way=True)
+    return Fault.of("cut", *groups, one_way=True)
 
 
-def _delay(aim: _TargetRequest) -> FaultSpec:
-    return FaultSpec("delay", (aim.victims()[:1],), delay_ms=aim.rng.choice((50, 200, 1000)))
+def _for_one_node(kind: str, **choices: Sequence[object]) -> Shape:
+    def draw(aim: FaultTarget) -> Fault:
+        victim = aim.draw_victims()[0]
+        return Fault.of(kind, victim, **{name: aim.rng.choice(of) for name, of in choices.items()})
+
+    return draw
 
 
-def _clock(aim: _TargetRequest) -> FaultSpec:
-    return FaultSpec("clock", (aim.victims()[:1],), offset_s=aim.rng.choice(_CLOCK_OFFSETS_S))
+# -- shapes of cuts between any nodes ------------------------------------------------------------
 
 
-_KINDS: Final[Sequence[tuple[str, int, Callable[[_TargetRequest], FaultSpec]]]] = (
-    ("split", 12, _separate_clients),
-    ("split", 3, _cut_primaries_off),
-    ("split", 1, _isolate),
-    ("lose-replies", 8, lambda aim: FaultSpec("lose-replies", ((aim.node,),))),
-    ("pause", 2, lambda aim: FaultSpec("pause", (aim.victims(),))),
-    ("kill", 2, lambda aim: FaultSpec("kill", (aim.victims(),))),
-    ("cut", 1, _cut_one_way),
-    ("delay", 1, _delay),
-    ("clock", 1, _clock),
+def _cut_pair(aim: FaultTarget) -> Fault:
+    """One link, in one direction or both."""
+    return Fault.of("cut", *aim.rng.sample(aim.nodes, 2), one_way=aim.rng.random() < 0.5)
+
+
+def _isolate(aim: FaultTarget) -> Fault:
+    """A node that hears nobody, or is heard by nobody, or both."""
+    node, lost = aim.rng.choice(aim.nodes), aim.rng.choice(["in", "out", "both"])
+    sides = [aim.all_but(node), [node]] if lost == "in" else [[node], aim.all_but(node)]
+    return Fault.of("cut", *sides, one_way=lost != "both")
+
+
+def _split_anywhere(aim: FaultTarget) -> Fault:
+    """Two sides that do not reach each other, or of which one does not reach the other."""
+    side = aim.rng.sample(aim.nodes, aim.rng.randrange(1, len(aim.nodes)))
+    return Fault.of("cut", side, aim.all_but(*side), one_way=aim.rng.random() < 0.3)
+
+
+def _bridge(aim: FaultTarget) -> Fault:
+    """Two sides, and one node that reaches both."""
+    _, *others = aim.rng.sample(aim.nodes, len(aim.nodes))
+    return Fault.of("cut", others[::2], aim.group(others[1::2]))
+
+
+def _ring(aim: FaultTarget) -> Fault:
+    return Fault.of("ring", aim.rng.sample(aim.nodes, len(aim.nodes)))
+
+
+def _dispute(aim: FaultTarget) -> Fault:
+    """One node is cut off from two others only, so the nodes disagree about who is down."""
+    node, *others = aim.rng.sample(aim.nodes, 3)
+    return Fault.of("cut", node, others)
+
+
+CUT_SHAPES: Final[Mapping[str, Shape]] = {
+    "cut": _cut_pair,
+    "isolate": _isolate,
+    "split": _split_anywhere,
+    "bridge": _bridge,
+    "ring": _ring,
+    "dispute": _dispute,
+}
+
+
+class WeightedShape(NamedTuple):
+    """A shape, with the kind of its faults and its relative probability."""
+
+    kind: str
+    weight: int
+    draw: Shape
+
+
+_AIMED_SHAPES: Final = (
+    WeightedShape("split", 12, _separate_clients),
+    WeightedShape("split", 3, lambda aim: aim.split_off(_other_primaries(aim))),
+    WeightedShape(
+        "split", 1, lambda aim: aim.split_off([aim.rng.choice([aim.node, *aim.primaries])])
+    ),
+    WeightedShape("lose-replies", 8, lambda aim: Fault.of("lose-replies", aim.node)),
+    WeightedShape("pause", 2, lambda aim: Fault.of("pause", aim.draw_victims())),
+    WeightedShape("kill", 2, lambda aim: Fault.of("kill", aim.draw_victims())),
+    WeightedShape("cut", 1, _cut_one_way),
+    WeightedShape("delay", 1, _for_one_node("delay", delay_ms=(50, 200, 1000))),
+    WeightedShape("clock", 1, _for_one_node("clock", offset_s=_CLOCK_OFFSETS_S)),
+    WeightedShape("ring", 2, _ring),
 )
-"""For each kind of random fault: its verb, its relative probability, and its generator."""
 
 
-def draw(
-    seed: int, work: Sequence[SeenRequest], nodes: Sequence[str], verbs: Collection[str]
-) -> Case:
-    """Draw up to three faults of different kinds; fewer if there are few requests (`work`)."""
-    rng = random.Random(f"faults/{seed}")
-    asked = sorted({request.node for request in work})
-    kinds = [kind for kind in _KINDS if kind[0] in verbs]
-    faults: list[TimedFault] = []
-    for _ in range(min(3, len(kinds), rng.randint(1, 2) + len(work) // 5)):
-        [index] = rng.choices(range(len(kinds)), [weight for _, weight, _ in kinds])
-        verb, _, aimed = kinds.pop(index)
-        is_of_reply = verb == "lose-replies"
-        writes = [at for at, request in enumerate(work) if request.is_write and is_of_reply]
-        at = rng.choice(writes or range(len(work)))
-        spec = aimed(_TargetRequest(rng, nodes, asked, work[at].node, work[at].primaries or nodes))
-        is_spent = sum(fault.lasts_s for fault in faults) >= _TOTAL_FAULT_S_MAX
-        if is_spent or rng.random() < (
-            1 - _BRIEF_FAULT_FRACTION if is_of_reply else _BRIEF_FAULT_FRACTION
-        ):
-            last = work[min(at + rng.randint(0, 2), len(work) - 1)]
-            needed_s = (last.ended_s or last.sent_s) - work[at].sent_s
-            lasts_s = next(
-                (one for one in FAULT_DURATIONS_S if one > needed_s), FAULT_DURATIONS_S[-1]
-            )
-        else:
-            lasts_s = rng.choice(_LONG_SPLIT_DURATIONS_S if verb == "split" else _LONG_S)
-        is_before = not is_of_reply and rng.random() < _EARLY_FAULT_FRACTION
-        faults.append(TimedFault(spec, 0 if is_before else at + 1, lasts_s))
-    return Case(seed, tuple(sorted(faults, key=lambda fault: fault.at)))
+def shapes_of(kinds: Collection[str]) -> list[WeightedShape]:
+    """The shapes that draw faults of these kinds."""
+    has_shape = {shape.kind for shape in _AIMED_SHAPES}
+    plain = [WeightedShape(kind, 2, _for_one_node(kind)) for kind in KINDS if kind not in has_shape]
+    return [shape for shape in (*_AIMED_SHAPES, *plain) if shape.kind in kinds]
+
+
+def choose_shape(rng: Random, shapes: Sequence[WeightedShape]) -> WeightedShape:
+    """Draw one of the shapes, by their weights."""
+    return rng.choices(shapes, [shape.weight for shape in shapes])[0]

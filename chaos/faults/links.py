@@ -213,16 +213,6 @@ def split(sides: Sequence[Collection[str]]) -> frozenset[Direction]:
     return frozenset(way for a, b in permutations(sides, 2) for way in one_way(a, b))
 
 
-def isolate(node: str, others: Iterable[str]) -> frozenset[Direction]:
-    """Nothing passes between the node and all others."""
-    return split(([node], [other for other in others if other != node]))
-
-
-def between(a: str, b: str) -> frozenset[Direction]:
-    """Nothing passes between two nodes; through a third it may."""
-    return split(([a], [b]))
-
-
 def majorities_ring(nodes: Sequence[str]) -> frozenset[Direction]:
     """Each node reaches only its neighbours on a circle: a majority, and a different one each.
 
@@ -238,14 +228,7 @@ def majorities_ring(nodes: Sequence[str]) -> frozenset[Direction]:
         for (i, a), (j, b) in combinations(enumerate(nodes), 2)
         if min(j - i, len(nodes) - (j - i)) > reach
     )
-    return frozenset(way for a, b in far for way in between(a, b))
-
-
-def bridge(left: Collection[str], middle: str, right: Collection[str]) -> frozenset[Direction]:
-    """Two sides that cannot reach each other, and one node that reaches both."""
-    if middle in left or middle in right:
-        raise SettingError(f"{middle} cannot be a side and the bridge between the sides")
-    return split((left, right))
+    return frozenset(way for a, b in far for way in split([[a], [b]]))
 
 
 def one_way(sources: Iterable[str], targets: Collection[str]) -> frozenset[Direction]:
@@ -253,14 +236,9 @@ def one_way(sources: Iterable[str], targets: Collection[str]) -> frozenset[Direc
     return frozenset(Direction(s, t) for s in sources for t in targets if s != t)
 
 
-def requests_only(ways: Iterable[Direction]) -> frozenset[Direction]:
-    """The same, but replies pass."""
-    return frozenset(way._replace(carries=TrafficKind.REQUESTS) for way in ways)
-
-
-def replies_only(ways: Iterable[Direction]) -> frozenset[Direction]:
-    """The same ways, but requests pass: they take effect, and their replies are lost."""
-    return frozenset(way._replace(carries=TrafficKind.REPLIES) for way in ways)
+def only(traffic: TrafficKind, directions: Iterable[Direction]) -> frozenset[Direction]:
+    """The same directions, narrowed to their requests or their replies."""
+    return frozenset(direction._replace(carries=traffic) for direction in directions)
 
 
 def unanswered(ways: Iterable[Direction], kind: CutKind) -> frozenset[tuple[str, str]]:

@@ -1,45 +1,67 @@
-"""One method for each kind of fault in `verbs.py`, shared by the real and the simulated cluster."""
+"""A method for each kind of fault, shared by the fixtures of real and of simulated nodes."""
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from chaos.faults.fault import DELAY_MS_DEFAULT, FaultSpec
+from chaos.faults.fault import Fault
+from chaos.faults.kinds import DELAY_MS_DEFAULT, KINDS
 
-_Fault = TypeVar("_Fault")
+_Active = TypeVar("_Active")
 
 
-class FaultCalls(ABC, Generic[_Fault]):
-    """The methods that inject faults. A group of nodes is one string, such as "n1,n2"."""
+class FaultMethods(ABC, Generic[_Active]):
+    """The methods that inject faults. A group of nodes is one string, such as "n1,n2".
+
+    Every kind of `KINDS` is a method, such as `fill_disk("n1")`. Those whose arguments have names
+    are written out.
+    """
 
     @abstractmethod
-    def fault(self, words: FaultSpec | str) -> _Fault:
+    def fault(self, words: Fault | str) -> _Active:
         """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
 
-    def split(self, *sides: str) -> _Fault:
-        """Cut the links between these sides. Nodes that are not named are another side."""
-        return self.fault(FaultSpec.of("split", *sides))
+    def __getattr__(self, name: str) -> Callable[..., _Active]:
+        kind = name.replace("_", "-")
+        if kind not in KINDS:
+            raise AttributeError(f"{type(self).__name__} has no attribute {name!r}", name=name)
+        return lambda *groups, **options: self.fault(Fault.of(kind, *groups, **options))
 
-    def cut(self, source: str, target: str, *, one_way: bool = False) -> _Fault:
+    def __dir__(self) -> list[str]:
+        return sorted({*super().__dir__(), *(kind.replace("-", "_") for kind in KINDS)})
+
+    def cut(self, source: str, target: str, *, one_way: bool = False, **options: str) -> _Active:
         """Drop all bytes between two groups; with `one_way`, only those that `source` sends."""
-        return self.fault(FaultSpec.of("cut", source, target, one_way=one_way))
+        return self.fault(Fault.of("cut", source, target, one_way=one_way, **options))
 
-    def delay(self, source: str, target: str = "", *, delay_ms: int = DELAY_MS_DEFAULT) -> _Fault:
+    def split(self, *sides: str, **options: str) -> _Active:
+        """Cut the links between these sides. Nodes that are not named are another side."""
+        return self.fault(Fault.of("split", *sides, **options))
+
+    def delay(
+        self,
+        source: str,
+        target: str = "",
+        *more: str,
+        delay_ms: int = DELAY_MS_DEFAULT,
+        **options: object,
+    ) -> _Active:
         """Delay the bytes in both directions between `source` and `target`, or all other nodes."""
-        groups = [source, target] if target else [source]
-        return self.fault(FaultSpec.of("delay", *groups, delay_ms=delay_ms))
+        groups = [source, target, *more] if target else [source]
+        return self.fault(Fault.of("delay", *groups, delay_ms=delay_ms, **options))
 
-    def kill(self, nodes: str) -> _Fault:
+    def kill(self, nodes: str) -> _Active:
         """End processes with SIGKILL. Their data stays."""
-        return self.fault(FaultSpec.of("kill", nodes))
+        return self.fault(Fault.of("kill", nodes))
 
-    def pause(self, nodes: str) -> _Fault:
+    def pause(self, nodes: str) -> _Active:
         """Freeze processes with SIGSTOP. Their connections stay open."""
-        return self.fault(FaultSpec.of("pause", nodes))
+        return self.fault(Fault.of("pause", nodes))
 
-    def lose_replies(self, nodes: str) -> _Fault:
+    def lose_replies(self, nodes: str) -> _Active:
         """Make these nodes execute clients' requests, but close the connection before the reply."""
-        return self.fault(FaultSpec.of("lose-replies", nodes))
+        return self.fault(Fault.of("lose-replies", nodes))
 
-    def clock(self, nodes: str, offset_s: float) -> _Fault:
+    def clock(self, nodes: str, offset_s: float) -> _Active:
         """Set the clocks of these nodes `offset_s` ahead. Real nodes are restarted for this."""
-        return self.fault(FaultSpec.of("clock", nodes, offset_s=offset_s))
+        return self.fault(Fault.of("clock", nodes, offset_s=offset_s))

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any, Self
 
 from chaos.errors import SettingError
-from chaos.faults.fault import FaultSpec
-from chaos.faults.methods import FaultCalls
+from chaos.faults import fault as faults
+from chaos.faults.methods import FaultMethods
 from chaos.testing.control.client import ControlClient, PendingRequest, ReplyKind
 from dynamo.client.client import Client
 from dynamo.client.sync_client import SyncClient
@@ -80,7 +80,7 @@ Fault = ActiveFault
 """The name that release 0.5.0 has for it."""
 
 
-class BreakableCluster(FaultCalls[ActiveFault]):
+class BreakableCluster(FaultMethods[ActiveFault]):
     """The nodes n1, n2, ... behind proxies, which run inside `with` or `async with`.
 
     A group of nodes is one string, such as "n1,n2". Several faults can be active at once. A fault
@@ -156,9 +156,9 @@ class BreakableCluster(FaultCalls[ActiveFault]):
         """A blocking client that knows only these nodes; by default all."""
         return SyncClient(self._send("urls", *nodes).wait().split(), **NO_LOGIN)
 
-    def fault(self, words: FaultSpec | str) -> ActiveFault:
+    def fault(self, words: faults.Fault | str) -> ActiveFault:
         """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
-        fault, number = FaultSpec.parse(str(words)), next(self._fault_numbers)
+        fault, number = faults.Fault.parse(str(words)), next(self._fault_numbers)
         # With the process id in the key, a forked child that leaves the block ends no fault.
         request = self._change("inject", f"{os.getpid()}-{number}", str(fault))
         return ActiveFault(request, lambda: self._send("undo", f"{os.getpid()}-{number}"))

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from random import Random
-from typing import Final, NamedTuple
+from typing import Final
 
 from aiohttp import web
 
@@ -19,7 +19,9 @@ from chaos.clusters.control import ON_CHANGE_APPLIED, ClusterControl
 from chaos.clusters.host.ports import HOST
 from chaos.clusters.proxies.toxiproxy.install import Say
 from chaos.errors import LabError
-from chaos.faults.fault import FaultSpec
+from chaos.faults.fault import Fault
+from chaos.faults.generator import DEFAULT_KINDS, FaultTarget, choose_shape, shapes_of
+from chaos.faults.schedule import ScheduledFault
 from dynamo.errors import DynamoError
 from dynamo.terminal.options import NODES_VARIABLE
 
@@ -29,47 +31,28 @@ _STOP_S_MAX: Final = 5.0
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 
-class Turn(NamedTuple):
-    """One step of the fault schedule: `calm_s` without a fault, and then a fault.
+def draw_schedule(
+    seed: int, nodes: Sequence[str], faults: Sequence[Fault]
+) -> Iterator[ScheduledFault]:
+    """An endless schedule: cycles through `faults`, or draws random ones if it is empty.
 
-    `lasts_s` counts from when the nodes have noticed the fault.
+    Each `at_s` counts from the end of the fault before.
     """
-
-    calm_s: float
-    fault: FaultSpec
-    lasts_s: float
-
-
-def turns(seed: int, nodes: Sequence[str], faults: Sequence[FaultSpec]) -> Iterator[Turn]:
-    """An endless fault schedule: cycles through `faults`, or draws random ones if it is empty."""
-    rng = Random(seed)
+    rng, shapes = Random(seed), shapes_of(DEFAULT_KINDS)
     for given in itertools.cycle(faults or [None]):
-        yield Turn(
-            rng.uniform(*_FAULT_FREE_S),
-            given or _drawn(rng, nodes),
-            rng.uniform(*_FAULT_DURATION_S),
+        at_s = rng.uniform(*_FAULT_FREE_S)
+        fault = given or choose_shape(rng, shapes).draw(FaultTarget.at_random(rng, nodes))
+        yield ScheduledFault(
+            fault, rng.uniform(*_FAULT_DURATION_S), at_s=at_s, after_detection=True
         )
 
 
-def _drawn(rng: Random, nodes: Sequence[str]) -> FaultSpec:
-    one, other = rng.sample(nodes, 2)
-    side = ",".join(sorted(rng.sample(nodes, rng.randint(1, len(nodes) // 2))))
-    words = [
-        *[f"split {side}"] * 3,
-        f"cut {one} {other} --one-way",
-        f"delay {one} --ms {rng.choice([100, 300, 1000])}",
-        f"kill {one}",
-        f"pause {one}",
-        f"lose-replies {one}",
-        f"clock {one} {rng.choice([-30, -3, 3, 30])}",
-    ]
-    return FaultSpec.parse(rng.choice(words)).among(nodes)
-
-
-class Execution:
+class CommandRun:
     """Runs the user's command once, against a new cluster under a schedule of faults."""
 
-    def __init__(self, command: Sequence[str], schedule: Iterator[Turn], say: Say) -> None:
+    def __init__(
+        self, command: Sequence[str], schedule: Iterator[ScheduledFault], say: Say
+    ) -> None:
         self._command, self._schedule, self._say = command, schedule, say
         self._process: asyncio.subprocess.Process | None = None
         self._signal = 0
@@ -143,24 +126,24 @@ class Execution:
 
     async def _inject_until_recovery(self, control: ClusterControl) -> str:
         self._begun_s = asyncio.get_running_loop().time()
-        for turn in self._schedule:
-            if await self._is_recovery_requested_within(turn.calm_s):
+        for each in self._schedule:
+            if await self._is_recovery_requested_within(each.at_s):
                 break
-            await self._break(control, turn)
+            await self._break(control, each)
         await control.recover()
         self._tell("all is healed, all replicas are equal, and no fault follows")
         return "recovered\n"
 
-    async def _break(self, control: ClusterControl, turn: Turn) -> None:
+    async def _break(self, control: ClusterControl, each: ScheduledFault) -> None:
         def begun() -> None:
             self._faults += 1
-            self._tell(f"{turn.fault.sentence} ({turn.fault})")
+            self._tell(f"{each.fault.sentence} ({each.fault})")
 
         before = ON_CHANGE_APPLIED.set(begun)
-        await control.make(turn.fault, turn)
-        await self._is_recovery_requested_within(turn.lasts_s)
+        await control.inject(each.fault, each)
+        await self._is_recovery_requested_within(each.lasts_s)
         ON_CHANGE_APPLIED.set(lambda: self._tell("that fault has ended"))
-        await control.undo(turn)
+        await control.undo(each)
         ON_CHANGE_APPLIED.reset(before)
 
     async def _is_recovery_requested_within(self, wait_s: float) -> bool:
@@ -168,8 +151,8 @@ class Execution:
             await asyncio.wait_for(self._recovery_requested.wait(), wait_s)
         return self._recovery_requested.is_set()
 
-    def _tell(self, said: str) -> None:
-        self._say(f"{asyncio.get_running_loop().time() - self._begun_s:5.1f} s  {said}")
+    def _tell(self, line: str) -> None:
+        self._say(f"{asyncio.get_running_loop().time() - self._begun_s:5.1f} s  {line}")
 
 
 @asynccontextmanager

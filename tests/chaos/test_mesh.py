@@ -23,17 +23,14 @@ from chaos.faults.links import (
     Step,
     Stream,
     bandwidth,
-    between,
     disturb,
-    isolate,
     latency,
     one_way,
-    replies_only,
-    requests_only,
     split,
 )
 from dynamo.core.ids import Address, NodeId
 from tests.cluster.harness import eventually
+from tests.unit.chaos.directions import between, isolate, replies_only, requests_only
 
 pytestmark = pytest.mark.chaos
 

@@ -6,8 +6,10 @@ from contextlib import aclosing
 import pytest
 
 from chaos.clusters.host.waiting import until
-from chaos.experiments.catalogue.leader import Leader, _faults
-from chaos.experiments.trial.deployments.startup import Wiring, opened
+from chaos.experiments.catalogue.leader import Leader, _fault
+from chaos.experiments.trial.deployments.deployment import Wiring
+from chaos.experiments.trial.deployments.sentinel import RedisWithSentinel
+from chaos.experiments.trial.deployments.startup import run_deployment
 from chaos.workloads.clients.redis import CommandError, RedisClient, Servers
 from dynamo.core.ids import Address
 
@@ -17,7 +19,9 @@ pytestmark = pytest.mark.chaos
 async def test_a_primary_that_is_cut_off_keeps_its_clients_and_is_replaced(toxiproxy, tmp_path):
     plan = next(plan for plan in Leader().trials(["drop"], 1) if plan.name == "cut-redis")
     clock_s = asyncio.get_running_loop().time
-    async with opened(plan, tmp_path, api=toxiproxy, clock_s=clock_s, wiring=Wiring()) as store:
+    async with run_deployment(
+        RedisWithSentinel(plan, tmp_path, clock_s, toxiproxy, Wiring())
+    ) as store:
 
         async def master_of(client):
             async with aclosing(RedisClient(store.redis_servers(client), 1.0)) as redis:
@@ -26,12 +30,12 @@ async def test_a_primary_that_is_cut_off_keeps_its_clients_and_is_replaced(toxip
         async def is_replaced():
             return await master_of(plan.clients[-1]) in ("n2", "n3")
 
-        (cut,) = _faults(plan, await master_of(plan.clients[0]))
-        await store.mesh.cut("primary", cut.ways, cut.kind)
+        cut = _fault(plan, await master_of(plan.clients[0]))
+        await store.cluster.inject(cut, "primary")
         assert await until(is_replaced, within_s=20)
         assert await master_of(plan.clients[0]) == "n1"
         assert not await store.has_converged(())
-        await store.mesh.heal("primary")
+        await store.cluster.heal("primary")
         assert await until(lambda: store.has_converged(()), within_s=20)
 
 

@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 from chaos.demo.server import running_demo
-from chaos.faults.fault import FaultSpec
+from chaos.faults.fault import Fault
 from tests.cluster.harness import free_base_port
 from tests.console.browser import chromium
 from tests.console.demo_tab import FULL_HD, SMALL, DemoTab
@@ -40,7 +40,7 @@ async def main(directory, data, nodes, scene_s):
         await tab.do("Read the cart")
         await take("siblings", 3)
         await tab.do("Merge the siblings", "End the tour", "kill n2")
-        await demo.cluster.make(FaultSpec.parse("cut n1 n3 --one-way"))
+        await demo.cluster.inject(Fault.parse("cut n1 n3 --one-way"))
         await take("down", scene_s / 3)
         assert tab.errors == [], tab.errors
 

@@ -18,7 +18,7 @@ from chaos.clusters.host.waiting import until
 from chaos.demo.page import load
 from chaos.demo.page.clients import BUCKET, keys_of
 from chaos.demo.server import running_demo
-from chaos.faults.fault import FaultSpec
+from chaos.faults.fault import Fault
 from tests.cluster.harness import free_base_port
 from tests.console.demo_tab import FULL_HD, SMALL, DemoTab
 from tests.console.test_accessibility import CHECK, WCAG
@@ -43,7 +43,7 @@ async def tab(page, demo):
     await tab.open()
     yield tab
     await tab.leave()
-    if demo.cluster.show().faults():
+    if demo.cluster.show().describe_faults():
         await demo.cluster.start()
         await demo.cluster.heal()
     assert [error for error in tab.errors if not any(part in error for part in tab.excused)] == []
@@ -172,7 +172,7 @@ async def test_n_r_and_w_reach_the_nodes_and_a_new_n_needs_them_all(tab, demo):
 
 
 async def test_gossip_crosses_a_split_when_it_heals_and_the_page_meets_wcag(tab, demo):
-    await demo.cluster.make(FaultSpec.parse("split n1,n2"))
+    await demo.cluster.inject(Fault.parse("split n1,n2"))
     await tab.shows("dynamo demo split n1,n2", ".terminal")
     await tab.do("Resume load", "Gossip a change")
     await expect(tab.row("n2")).to_contain_text("from n1")

@@ -10,8 +10,8 @@ import sys
 import pytest
 
 from chaos.clusters.host.packages import MODULES
-from chaos.faults.fault import VERBS
-from chaos.testing.exec_command import turns
+from chaos.faults.generator import DEFAULT_KINDS
+from chaos.testing.exec_command import draw_schedule
 from tests.cluster.harness import START_S_MAX, dynamo, eventually
 from tests.demo.processes import processes_of, until_none_is_left
 
@@ -47,10 +47,10 @@ def test_hangs(dynamo_cluster):
 
 def test_a_seed_decides_the_faults_and_draws_every_verb():
     def drawn(seed):
-        return list(itertools.islice(turns(seed, ["n1", "n2"], []), 100))
+        return list(itertools.islice(draw_schedule(seed, ["n1", "n2"], []), 100))
 
     assert drawn(1) == drawn(1) != drawn(2)
-    assert {turn.fault.verb for turn in drawn(1)} == set(VERBS)
+    assert {turn.fault.kind for turn in drawn(1)} == set(DEFAULT_KINDS)
 
 
 def test_neither_the_class_nor_exec_and_new_need_the_extra():

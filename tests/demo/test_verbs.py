@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from chaos.demo.server import running_demo
-from chaos.faults.fault import FaultSpec
+from chaos.faults.fault import Fault
 from dynamo import TEXT, DynamoError, QuorumError
 from tests.demo.proxies import with_each_proxy
 from tests.search import sized
@@ -40,9 +40,9 @@ async def believed_up(cluster, node):
 @with_each_proxy
 async def test_each_verb_has_its_effect_when_it_returns(demo):
     cluster = demo.cluster
-    await cluster.make(FaultSpec.parse("cut n1 n3 --one-way"))
+    await cluster.inject(Fault.parse("cut n1 n3 --one-way"))
     assert await believed_up(cluster, "n3") == "n2,n3,n4,n5"
-    await cluster.make(FaultSpec.parse("split n1"))
+    await cluster.inject(Fault.parse("split n1"))
     async with cluster.client("n1") as client:
         with pytest.raises(QuorumError):
             await client.bucket("b").put("k", b"alone")
@@ -50,14 +50,14 @@ async def test_each_verb_has_its_effect_when_it_returns(demo):
         assert await believed_up(cluster, "n1") == "n1,n2"
         await cluster.heal()
 
-        await cluster.make(FaultSpec.parse("delay n1 --ms 150"))
+        await cluster.inject(Fault.parse("delay n1 --ms 150"))
         began_s = time.monotonic()
         await client.bucket("b").get("k")
         assert time.monotonic() - began_s >= 0.3
         await cluster.heal()
 
-        await cluster.make(FaultSpec.parse("kill n4"))
-        await cluster.make(FaultSpec.parse("pause n5"))
+        await cluster.inject(Fault.parse("kill n4"))
+        await cluster.inject(Fault.parse("pause n5"))
         assert await believed_up(cluster, "n1") == "n1,n2,n3"
         await client.bucket("carts").put("ann", b"milk", w=3)  # its primaries are n2, n4 and n5
     assert "2 hints still wait" in await cluster.heal()
@@ -70,7 +70,7 @@ async def test_each_verb_has_its_effect_when_it_returns(demo):
     await cluster.add()
     await cluster.leave("n1")
     assert list(cluster.nodes) == ["n2", "n3", "n4", "n5", "n6"]
-    await cluster.make(FaultSpec.parse("split n2,n6"))
+    await cluster.inject(Fault.parse("split n2,n6"))
     assert await believed_up(cluster, "n6") == "n2,n6"
 
 
@@ -83,7 +83,7 @@ async def test_other_sites_and_malformed_verbs_change_nothing(demo):
         assert (await send(demo, data=body))[0] == 400
     for words in ([], ["reset"], ["leave"], ["add", "n9"], ["heal", "n1", "n2", "n3"]):
         assert (await send(demo, json={"words": words}))[0] == 400
-    assert demo.cluster.show().faults() == []
+    assert demo.cluster.show().describe_faults() == []
 
 
 def drawn_verb(rng, names):

@@ -4,13 +4,16 @@ import asyncio
 import resource
 import shutil
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from chaos.errors import SettingError
-from dynamo.local.node_process import NodeProcess
+from chaos.clusters.host.modules import module_command
+from chaos.clusters.real import faulty_disk
+from dynamo.local.node_process import NodeProcess, ProcessState
+
+NODE_COMMAND: Final = module_command(faulty_disk.__name__)
+"""What runs a node whose disk `set_faults` can break."""
 
 _LOG_ROOM_BYTES: Final = 2**16
 """The limit also holds for the file of the node's output, which must still take some lines."""
@@ -23,38 +26,41 @@ def data_dir(process: NodeProcess) -> Path:
     return process.settings_path.parent / process.config.data_dir
 
 
-@contextmanager
-def refusing(process: NodeProcess) -> Iterator[None]:
-    """Inside, writes behind the first kilobytes of a file fail, as if there were no space.
+def set_faults(process: NodeProcess, *, is_full: bool) -> None:
+    """Break the disk of a running node, or mend it.
 
-    Raises:
-        SettingError: this is not Linux.
+    A full disk is two things. `faulty_disk.py` refuses the writes of the log at once, in the nodes
+    that the lab starts itself. On Linux, a limit on the size of files also refuses what LMDB
+    writes, in any node, but only behind the first kilobytes of a file.
     """
-    if sys.platform != "linux":
-        raise SettingError("the disk of a running node can be made full on Linux only")
-    pid, limit = process.pid, resource.RLIMIT_FSIZE
-    assert pid is not None
-    soft, hard = resource.prlimit(pid, limit)
-    resource.prlimit(pid, limit, (process.log_path.stat().st_size + _LOG_ROOM_BYTES, hard))
-    try:
-        yield
-    finally:
-        if process.pid == pid:
-            resource.prlimit(pid, limit, (soft, hard))
+    path = process.settings_path.with_name(faulty_disk.FILE_NAME)
+    with suppress(FileNotFoundError), path.open("r+b") as file:
+        file.write(faulty_disk.LAYOUT.pack(is_full))
+    if sys.platform == "linux" and process.pid is not None:
+        soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+        limit_bytes = process.log_path.stat().st_size + _LOG_ROOM_BYTES if is_full else soft
+        with suppress(ProcessLookupError):
+            resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (limit_bytes, hard))
 
 
 async def take_snapshot(process: NodeProcess) -> None:
     """Copy the data directory while the node is paused, as a snapshot of its volume would."""
-    process.pause()
+    shutil.rmtree(_snapshot(process), ignore_errors=True)
+    is_running = process.state is ProcessState.SERVING
+    if is_running:
+        process.pause()
     try:
-        await asyncio.to_thread(shutil.copytree, data_dir(process), _snapshot(process))
+        with suppress(FileNotFoundError):  # it has been wiped
+            await asyncio.to_thread(shutil.copytree, data_dir(process), _snapshot(process))
     finally:
-        process.resume()
+        if is_running:
+            process.resume()
 
 
 def restore_snapshot(process: NodeProcess) -> None:
     """Make the snapshot the data directory of a wiped node."""
-    _snapshot(process).rename(data_dir(process))
+    with suppress(FileNotFoundError):
+        _snapshot(process).rename(data_dir(process))
 
 
 def _snapshot(process: NodeProcess) -> Path:

@@ -16,7 +16,7 @@ import sys
 from contextlib import suppress
 from importlib import import_module
 
-from dynamo.cli import main
+from chaos.clusters.real.faulty_disk import run_node
 
 
 def fork_nodes() -> list[str]:
@@ -57,8 +57,9 @@ def fork_nodes() -> list[str]:
 
 if __name__ == "__main__":
     gc.disable()
+    import_module("dynamo.cli")
     import_module("dynamo.serve")
     with suppress(ImportError):
         import_module("uvloop")
     gc.freeze()
-    main(fork_nodes(), prog_name="dynamo")
+    run_node(fork_nodes())

@@ -9,9 +9,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from chaos.clusters.host.ports import HOST
+from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.choice import run_proxy_server
 from chaos.clusters.proxies.mesh import Mesh, NodePorts, Route
 from chaos.clusters.proxies.toxiproxy.install import Say
+from chaos.clusters.real.cluster import RealCluster
+from chaos.clusters.real.disks import NODE_COMMAND
 from chaos.clusters.real.forked import forked_nodes
 from chaos.errors import SettingError
 from chaos.faults.links import Link
@@ -46,22 +50,32 @@ CLIENTS: Final = ("http", "redis")
 """The names of the clients in a test cluster. Each has its own proxy link to every node."""
 
 _INITIAL_DATA_DIR: Final = "empty"
+_ASK_S_MAX: Final = 5.0
 
 
 class ProxiedCluster(NamedTuple):
-    """A running cluster and its proxies."""
+    """Running nodes, their proxies, and an observer that knows the nodes to come too."""
 
     local: LocalCluster
     mesh: Mesh
+    observer: Observer
+
+    def make_cluster(self) -> RealCluster:
+        """A `Cluster` of these nodes, which takes them to be without faults."""
+
+        def processes() -> dict[str, NodeProcess]:
+            return {node.name: node for node in self.local.nodes.values()}
+
+        return RealCluster(processes, self.mesh, self.observer, time.monotonic)
 
 
 @asynccontextmanager
-async def wired(
+async def start_proxied_cluster(
     data_dir: Path, *, nodes: int | None, base_port: int, fresh: bool, for_tests: bool, say: Say
 ) -> AsyncIterator[ProxiedCluster]:
     """Run the nodes until the block ends.
 
-    A cluster `for_tests` has proxies for its clients too, and `emptied` can reset it.
+    A cluster `for_tests` has proxies for its clients too, and `reset_cluster` can reset it.
 
     Raises:
         SettingError, ConfigError, StartupError: the nodes cannot start.
@@ -101,6 +115,7 @@ async def wired(
             shared=_TEST_SETTINGS if for_tests else shared,
             adjust=through_mesh,
             serves_redis=True,
+            command=NODE_COMMAND,
             node_type=forked or NodeProcess,
         ) as local:
             if for_tests:
@@ -109,10 +124,12 @@ async def wired(
                     _copy_nodes, directory.path, directory.path / _INITIAL_DATA_DIR
                 )
                 await local.start()
-            yield ProxiedCluster(local, mesh)
+            urls = {str(name): f"http://{HOST}:{port}" for name, port in http_ports.items()}
+            observer = await stack.enter_async_context(Observer(urls, timeout_s=_ASK_S_MAX))
+            yield ProxiedCluster(local, mesh, observer)
 
 
-async def emptied(local: LocalCluster) -> None:
+async def reset_cluster(local: LocalCluster) -> None:
     """Restart a test cluster from the copy of its data that was made after its first start.
 
     This is the only way to remove bucket types, users and added members, except for forming a new

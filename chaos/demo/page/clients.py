@@ -12,7 +12,7 @@ import msgspec
 
 from chaos.checkers.predictions.availability import READ, WRITE
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.clusters.real.observations import LOAD_BUCKET
+from chaos.clusters.real.conflicts import LOAD_BUCKET
 from chaos.demo.page.score import Writes
 from dynamo.client.buckets import BucketClient
 from dynamo.client.values import Found

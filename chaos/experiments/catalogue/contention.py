@@ -7,8 +7,9 @@ from chaos.checkers.rules.coverage import UNMET
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.links import PAST, CutKind, between
-from chaos.faults.plans import Cut, Scheduled, stutter
+from chaos.faults.fault import Fault
+from chaos.faults.links import PAST, CutKind
+from chaos.faults.schedule import ScheduledFault, stutter
 from chaos.workloads.counters import Tallies
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.redis_clients import REDIS, RedisClients
@@ -55,9 +56,9 @@ class Contention(Experiment):
                 nodes=NODES[:3],
                 node={"read_repair": False},  # it would hide an update that ignores its read
                 load=LOAD,
-                faults=(*stutter(PAUSED), Scheduled(fault=dispute, at_s=4, lasts_s=8)),
+                faults=(*stutter(PAUSED), ScheduledFault(dispute, at_s=4, lasts_s=8)),
                 calm_s=1,
             )
             for cut in cuts
-            for dispute in [Cut(ways=between("n1", "n2"), kind=CutKind(cut), said="n1 | n2 only")]
+            for dispute in [Fault.of("cut", "n1", "n2", how=cut)]
         )

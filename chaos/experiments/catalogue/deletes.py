@@ -23,7 +23,8 @@ from chaos.experiments.measurements.tombstones import (
 )
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
-from chaos.faults.links import CutKind, isolate
+from chaos.faults.fault import Fault
+from chaos.faults.links import CutKind
 from chaos.workloads.scripted_deletes import Doomed, Fate
 
 STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
@@ -114,16 +115,15 @@ class Deletes(Experiment):
         reads = [Traffic(workload=each, rate_hz=40, clients=READERS) for each in quorums]
         async with stage.load(*reads):
             await stage.last(1, "all is well")
-            async with stage.killed(primary):
-                await stage.noticed()
+            async with stage.inject(Fault.of("kill", primary)):
+                await stage.wait_until_noticed()
                 for each in quorums:
                     await _change(stage, each)
                 await stage.last(1.5, f"keys were deleted, and {primary}, which is dead, has them")
                 await _count_buried(stage, quorums, primary)
             await stage.last(1, f"{primary} is back with all that it had")
-            cut = isolate(alone, [node for node in NODES if node != alone])
-            async with stage.cut(cut, CutKind.REFUSE, f"{alone} | the others"):
-                await stage.noticed()
+            async with stage.inject(Fault.of("split", alone, how=CutKind.REFUSE)):
+                await stage.wait_until_noticed()
                 await _tear(stage, torn, alone)
         stage.say("waiting until no tombstone is left")
         if await until(lambda: none_held(stage, "tombstones_held"), within_s=FORGOTTEN_S_MAX):
@@ -147,7 +147,7 @@ async def _count_buried(stage: TrialContext, doomed: Sequence[Doomed], primary: 
     places = {(str(d.mode.conflicts), d.bucket, key) for d in doomed for key in d.of(Fate.GONE)}
     there = [node for node in stage.plan.nodes if node != primary]
     primaries = {place: stage.placements[place].primaries for place in places}
-    states = await stage.lab.observer.dump(there, sorted(places), primaries)
+    states = await stage.observer.dump(there, sorted(places), primaries)
     holders = Counter(
         (state.bucket, state.key) for state in states if any(v.deleted for v in state.values)
     )

@@ -10,7 +10,8 @@ from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.checkers.support.messages import counted, stated
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.plans import Killed, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.expiring import Expiring
 
 WRONG, AWAY = NODES[0], NODES[-1]
@@ -57,7 +58,7 @@ class Expiry(Experiment):
                 title=f"{WRONG} is an hour fast, {AWAY} is away",
                 own={WRONG: {"clock_offset_s": OFF_S}},
                 load=in_each([ConsistencyMode(r=2, w=2, sloppy=False)], Expiring, 20, keys=140),
-                faults=[Scheduled(fault=Killed(nodes=(AWAY,)), lasts_s=4 * TTL_S)],
+                faults=[ScheduledFault(Fault.of("kill", AWAY), lasts_s=4 * TTL_S)],
                 node={
                     "hinted_handoff": False,
                     "hint_age_s_max": 1.0,

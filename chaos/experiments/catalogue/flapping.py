@@ -11,14 +11,14 @@ from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.counters import HINTS_STORED, rise
 from chaos.checkers.support.messages import counted, stated
 from chaos.checkers.support.spans import extent
-from chaos.experiments.catalogue.half_split import HALVES, SIDES, SPLIT
+from chaos.experiments.catalogue.half_split import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import all_up_s, percent_ok
 from chaos.experiments.measurements.moves import by_phase
 from chaos.experiments.measurements.partitions import OPINIONS
 from chaos.experiments.trial.plan import TrialPlan, in_each
 from chaos.faults.links import PAST, CutKind
-from chaos.faults.plans import Cut, Scheduled
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.registers import Registers
 
 MODES = (ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=2, sloppy=True))
@@ -93,11 +93,11 @@ def _flapping(trial: Trial) -> Window:
     return Window(from_s, all_up_s(trial, healed_s + _DIALLED_S) or healed_s)
 
 
-def _flaps(kind: CutKind, rng: Random) -> Iterator[Scheduled]:
+def _flaps(kind: CutKind, rng: Random) -> Iterator[ScheduledFault]:
     at_s = 0.0
     while at_s < FLAPPING_S:
         lasts_s = rng.uniform(LEAST_S, MOST_S)
-        yield Scheduled(fault=Cut(ways=HALVES, kind=kind, said=SPLIT), at_s=at_s, lasts_s=lasts_s)
+        yield ScheduledFault(split_in_halves(kind), at_s=at_s, lasts_s=lasts_s)
         at_s += _CHANGE_S + lasts_s + rng.uniform(LEAST_S, MOST_S)
 
 

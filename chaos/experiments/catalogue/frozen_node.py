@@ -21,7 +21,8 @@ from chaos.experiments.measurements.availability import (
 )
 from chaos.experiments.measurements.moves import by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.plans import Paused, known
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import after_detection
 from chaos.report.words import percent
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
@@ -162,6 +163,6 @@ class FrozenNode(Experiment):
                     *in_each(MODES[:1], SetAdd, 10, keys=5),
                 ),
                 after_s=3,
-                faults=(known(Paused(node=frozen), 4.5),),
+                faults=(after_detection(Fault.of("pause", frozen), 4.5),),
             ),
         )

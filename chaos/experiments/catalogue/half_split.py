@@ -16,13 +16,12 @@ from chaos.experiments.trial.plan import (
     TrialPlan,
     in_each,
 )
-from chaos.faults.links import PAST, CutKind, split
-from chaos.faults.plans import Cut, known
+from chaos.faults.fault import Fault
+from chaos.faults.links import PAST, CutKind
+from chaos.faults.schedule import after_detection
 from chaos.workloads.registers import Registers
 
 SIDES = {"A": NODES[:2], "B": NODES[2:]}
-HALVES = split(list(SIDES.values()))
-SPLIT = "n1 n2 | n3 n4 n5"
 
 MODES = (
     ConsistencyMode(r=2, w=2, sloppy=False),
@@ -33,6 +32,11 @@ MODES = (
 )
 
 PRIMARY_QUORUM = ConsistencyMode(r=2, w=2, sloppy=True, pr=2, pw=2)
+
+
+def split_in_halves(cut: str) -> Fault:
+    """The split of n1 and n2 from the others; `cut` is a `CutKind`."""
+    return Fault.of("split", *SIDES.values(), how=cut)
 
 
 def halves(
@@ -52,7 +56,7 @@ def halves(
             sides=SIDES,
             clients=clients,
             load=load,
-            faults=(known(Cut(ways=HALVES, kind=CutKind(cut), said=SPLIT), lasts_s),),
+            faults=(after_detection(split_in_halves(cut), lasts_s),),
             calm_s=calm_s,
             after_s=after_s,
         )

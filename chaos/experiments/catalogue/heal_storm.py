@@ -10,7 +10,7 @@ from chaos.checkers.recordings.windows import Window, quiet
 from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, hints_held, rise
 from chaos.checkers.support.messages import Breach, counted, ruled, stated
 from chaos.clusters.host.waiting import until
-from chaos.experiments.catalogue.half_split import HALVES, SIDES, SPLIT
+from chaos.experiments.catalogue.half_split import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import (
     TAIL_S,
@@ -147,8 +147,8 @@ class HealStorm(Experiment):
         registers = Registers(SLOPPY, keys=600, read_fraction=0.4)
         async with stage.load(Traffic(workload=registers, rate_hz=RATE_HZ)):
             await stage.last(4, f"{RATE_HZ} requests a second, all is well")
-            async with stage.cut(HALVES, CutKind.DROP, SPLIT):
-                await stage.noticed()
+            async with stage.inject(split_in_halves(CutKind.DROP)):
+                await stage.wait_until_noticed()
                 await stage.last(CUT_S, "both sides write, and keep hints for the other")
             await stage.last(STORM_S + 0.5, "the split is healed, and replicas are repaired")
             await until(lambda: none_held(stage, "hints_held"), within_s=DRAINED_S_MAX - STORM_S)

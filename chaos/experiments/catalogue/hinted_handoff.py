@@ -23,6 +23,7 @@ from chaos.experiments.measurements.availability import (
 from chaos.experiments.measurements.node_counters import held, none_held
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
+from chaos.faults.fault import Fault
 from chaos.workloads.registers import Registers
 
 SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
@@ -132,16 +133,16 @@ class HintedHandoff(Experiment):
         async with stage.load(traffic):
             await stage.last(1.5, "all is well")
         async with AsyncExitStack() as away:
-            async with stage.paused(primary):
+            async with stage.inject(Fault.of("pause", primary)):
                 async with stage.load(traffic):
                     await stage.last(HANGS_S, f"{primary} hangs, and is not known to be dead")
-                await away.enter_async_context(stage.killed(primary))
+                await away.enter_async_context(stage.inject(Fault.of("kill", primary)))
             async with stage.load(traffic):
-                await stage.noticed()
+                await stage.wait_until_noticed()
                 await stage.last(AWAY_S, f"{primary} is dead, stand-ins take its writes")
             hints = await held(stage, "hints_held")
             holder = max(sorted(hints), key=lambda node: hints[node])
-            async with stage.killed(holder):
+            async with stage.inject(Fault.of("kill", holder)):
                 stage.say(f"{holder} is dead with its {hints[holder]} hints; {primary} returns")
                 await away.aclose()
                 await until(lambda: none_held(stage, "hints_held"), within_s=DELIVERED_S_MAX)

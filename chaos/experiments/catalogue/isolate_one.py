@@ -8,8 +8,9 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import as_the_ring_says
 from chaos.experiments.measurements.partitions import soon_known, stale_by_side
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
-from chaos.faults.links import PAST, CutKind, isolate
-from chaos.faults.plans import Cut, known
+from chaos.faults.fault import Fault
+from chaos.faults.links import PAST, CutKind
+from chaos.faults.schedule import after_detection
 from chaos.workloads.registers import Registers
 
 ALONE = "n1"
@@ -44,7 +45,6 @@ class IsolateOne(Experiment):
     expect = (as_the_ring_says, soon_known, stale_by_side)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        ways, said = isolate(ALONE, NODES), f"{ALONE} | {' '.join(SIDES['others'])}"
         return tuple(
             TrialPlan(
                 name=cut,
@@ -52,7 +52,7 @@ class IsolateOne(Experiment):
                 sides=SIDES,
                 clients=CLIENTS,
                 load=in_each(MODES, Registers, 45, keys=40),
-                faults=(known(Cut(ways=ways, kind=CutKind(cut), said=said), 7),),
+                faults=(after_detection(Fault.of("split", *SIDES.values(), how=cut), 7),),
             )
             for cut in cuts
         )

@@ -18,7 +18,8 @@ from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import asked_everywhere, availability, percent_ok
 from chaos.experiments.measurements.moves import by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.plans import Killed, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 
@@ -123,12 +124,14 @@ class KillStorm(Experiment):
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         order = Random(seed).sample(NODES, len(NODES))
         singles = [
-            Scheduled(fault=Killed(nodes=(node,)), at_s=turn * TURN_S, lasts_s=DEAD_S)
+            ScheduledFault(Fault.of("kill", node), at_s=turn * TURN_S, lasts_s=DEAD_S)
             for turn, node in enumerate(order)
         ]
-        two, at_s = Killed(nodes=tuple(order[:2])), len(order) * TURN_S
-        pair = Scheduled(fault=two, at_s=at_s, lasts_s=TWO_DEAD_S, once_known=True)
-        all_ = Scheduled(fault=Killed(nodes=NODES), at_s=pair.until_s + 1.5 * TURN_S, lasts_s=0.0)
+        two, at_s = Fault.of("kill", order[:2]), len(order) * TURN_S
+        pair = ScheduledFault(two, at_s=at_s, lasts_s=TWO_DEAD_S, after_detection=True)
+        all_ = ScheduledFault(
+            Fault.of("kill", NODES), at_s=pair.until_s + 1.5 * TURN_S, lasts_s=0.0
+        )
         plan = TrialPlan(
             name="storm",
             title="kills under load",

@@ -3,7 +3,6 @@
 import math
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack
 from statistics import median
 from typing import Final, NamedTuple
 
@@ -32,8 +31,8 @@ from chaos.experiments.trial.context import NOTICED_S_MAX, TrialContext
 from chaos.experiments.trial.deployments.sentinel import SENTINELS, SERVERS
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan, in_each
 from chaos.experiments.trial.run_plan import traffics_of
-from chaos.faults.links import CutKind, Direction, preferred, split
-from chaos.faults.plans import Cut, FaultPlan, Killed, Paused
+from chaos.faults.fault import Fault
+from chaos.faults.links import preferred
 from chaos.workloads.logins import Logins
 from chaos.workloads.queue import JobQueue
 from chaos.workloads.redis_clients import LOOSE, REDIS, RedisClients
@@ -171,9 +170,7 @@ class Leader(Experiment):
         primary = await _primary(stage)
         async with stage.load(*traffics):
             await stage.last(CALM_S, "all is well")
-            async with AsyncExitStack() as broken:
-                for fault in _faults(stage.plan, primary):
-                    said = await broken.enter_async_context(stage.broken(fault))
+            async with stage.inject(_fault(stage.plan, primary)) as said:
                 await stage.last(FAULT_S, said)
             await stage.last(AFTER_S, "all is mended")
         if isinstance(queue := traffics[-1].workload, JobQueue):
@@ -227,22 +224,16 @@ async def _primary(stage: TrialContext) -> str:
     return await stage.clients[f"{NEAR}1"].redis.master()
 
 
-def _faults(plan: TrialPlan, primary: str) -> Sequence[FaultPlan]:
+def _fault(plan: TrialPlan, primary: str) -> Fault:
     region = region_of(primary)
     hit = tuple(node for node in plan.nodes if region_of(node) == region) if region else (primary,)
-    if plan.parameters["fault"] == "killed":
-        return [Killed(nodes=hit)]
-    if plan.parameters["fault"] == "paused":
-        return [Paused(node=node) for node in hit]
+    if kind := {"killed": "kill", "paused": "pause"}.get(str(plan.parameters["fault"])):
+        return Fault.of(kind, hit)
     site = [node for node in plan.nodes if node in (*hit, SENTINELS[0])]
     rest = [node for node in plan.nodes if node not in site]
-    ways = split([site, rest]) | {
-        Direction(client.name, node)
-        for client in plan.clients
-        for node in (rest if client.side == NEAR else site)
-    }
-    said = f"{' '.join(site)} and the near clients | the rest"
-    return [Cut(ways=ways, kind=CutKind(plan.cut), said=said)]
+    for client in plan.clients:
+        (site if client.side == NEAR else rest).append(client.name)
+    return Fault.of("split", site, rest, how=plan.cut)
 
 
 # ---- concluding

@@ -16,8 +16,9 @@ from chaos.checkers.support.messages import counted, stated
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import percent_ok
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.links import CutKind, Link, Stream, bridge, latency, split
-from chaos.faults.plans import Cut, Disturbed, FaultPlan, Killed, Paused, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.links import CutKind
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.commands import NumberCommands
 from chaos.workloads.redis_clients import LINEARIZABLE, LOOSE
 
@@ -85,18 +86,13 @@ class OneOrder(Experiment):
         return (TrialPlan(name="faults", title="cuts, a kill, a pause", load=LOAD, faults=faults),)
 
 
-def _faults(rng: Random, kinds: Sequence[CutKind]) -> Iterator[Scheduled]:
+def _faults(rng: Random, kinds: Sequence[CutKind]) -> Iterator[ScheduledFault]:
     a, b, c, d, e = rng.sample(NODES, len(NODES))
-    cuts = {
-        f"{a} {b} | {c} {d} {e}": split([(a, b), (c, d, e)]),
-        f"{a} {c} | {b} {d}, {e} between them": bridge((a, c), e, (b, d)),
-    }
-    faults: list[FaultPlan] = [Killed(nodes=(rng.choice(NODES),)), Paused(node=rng.choice(NODES))]
-    faults += [Cut(ways=ways, kind=rng.choice(kinds), said=said) for said, ways in cuts.items()]
+    faults = [Fault.of("kill", rng.choice(NODES)), Fault.of("pause", rng.choice(NODES))]
+    faults.append(Fault.of("split", (a, b), (c, d, e), how=rng.choice(kinds)))
+    faults.append(Fault.of("cut", (a, c), (b, d), how=rng.choice(kinds)))
     rng.shuffle(faults)
-    delay = [latency(Stream.UPSTREAM, DELAY_MS, DELAY_MS)]
-    delays = {Link(one, other): delay for one in NODES for other in NODES if one != other}
-    slow = Disturbed(kind="latency", toxics=delays, said=f"0 to {2 * DELAY_MS} ms between nodes")
-    yield Scheduled(fault=slow, lasts_s=REST_S + len(faults) * (FAULT_S + REST_S))
+    slow = Fault.of("delay", *NODES, only="requests", delay_ms=DELAY_MS, jitter_ms=DELAY_MS)
+    yield ScheduledFault(slow, lasts_s=REST_S + len(faults) * (FAULT_S + REST_S))
     for turn, fault in enumerate(faults):
-        yield Scheduled(fault=fault, at_s=REST_S + turn * (FAULT_S + REST_S), lasts_s=FAULT_S)
+        yield ScheduledFault(fault, at_s=REST_S + turn * (FAULT_S + REST_S), lasts_s=FAULT_S)

@@ -17,6 +17,7 @@ from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew
+from chaos.faults.fault import Fault
 from chaos.workloads.cold_data import Archive
 
 QUORUM: Final = ConsistencyMode(r=2, w=2, sloppy=False)
@@ -144,16 +145,14 @@ class LostDisk(Experiment):
         await stage.prepare(archive)
         nodes = stage.plan.nodes
         # One with the last partition, which a loop that ends too early leaves out.
-        last = (await stage.lab.observer.replicas(asked))[-1]
+        last = (await stage.observer.replicas(asked))[-1]
         node = stage.rng.choice([one for one in last if one != asked])
-        if not await until(lambda: stage.lab.observer.all_equal(nodes), within_s=EQUAL_S_MAX):
+        if not await until(lambda: stage.observer.all_equal(nodes), within_s=EQUAL_S_MAX):
             raise ClusterError(f"replicas differ {EQUAL_S_MAX:g} s after they were written")
         stage.mark("warm")
         await stage.last(IDLE_S, "the cluster is idle")
-        async with stage.killed(node):
-            if stage.plan.name == WIPED:
-                await stage.wipe(node)
-            else:
+        async with stage.inject(Fault.of("wipe" if stage.plan.name == WIPED else "kill", node)):
+            if stage.plan.name != WIPED:
                 primaries = {where.key: where.primaries for where in stage.placements.values()}
                 its = [key for key in archive.keys if node in primaries[key]]
                 first, *between, final = sorted(its, key=archive.hash_of)

@@ -8,7 +8,8 @@ from chaos.checkers.rules.coverage import HINT
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import all_answered, by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.plans import Killed, known
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import after_detection
 from chaos.workloads.registers import Registers
 
 ZONES = {"a": ("n1", "n2"), "b": ("n3", "n4"), "c": ("n5", "n6")}
@@ -37,6 +38,6 @@ class LostZone(Experiment):
             own={node: {"zone": zone} for zone, nodes in ZONES.items() for node in nodes},
             sides={zone: nodes for zone, nodes in ZONES.items() if zone != dead},
             load=in_each(MODES, Registers, 30, keys=40),
-            faults=(known(Killed(nodes=ZONES[dead]), 3),),
+            faults=(after_detection(Fault.of("kill", ZONES[dead]), 3),),
         )
         return (plan,)

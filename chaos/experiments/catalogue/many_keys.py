@@ -6,14 +6,14 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.rules.coverage import UNMET
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import by_phase
-from chaos.experiments.trial.deployments.startup import CLUSTER
+from chaos.experiments.trial.deployments.dynamo_nodes import CLUSTER
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.links import PAST, CutKind, split
-from chaos.faults.plans import Cut, known
+from chaos.faults.fault import Fault
+from chaos.faults.links import PAST, CutKind
+from chaos.faults.schedule import after_detection
 from chaos.workloads.multi_key import LISTED, Batches, Lists, LongLists
 
 SIDES = {"A": NODES[:1], "B": NODES[1:3]}
-HALVES = split(list(SIDES.values()))
 LONG_KEYS = 600  # a node lists 500 keys of a partition in one page
 
 
@@ -47,7 +47,7 @@ class ManyKeys(Experiment):
                     ),
                     *in_each([LISTED, ConsistencyMode(r=1, w=1, sloppy=True)], Batches, 6, keys=20),
                 ),
-                faults=(known(Cut(ways=HALVES, kind=CutKind(cut), said="n1 | n2 n3"), 2),),
+                faults=(after_detection(Fault.of("split", *SIDES.values(), how=cut), 2),),
                 calm_s=1,
             )
             for cut in cuts

@@ -22,13 +22,14 @@ from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.checkers.rules.staleness import read_checks
 from chaos.checkers.support.uncertainty import Share, share_of
 from chaos.clusters.host.packages import has_redis
-from chaos.experiments.catalogue.half_split import HALVES, SIDES
+from chaos.experiments.catalogue.half_split import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements import additions
 from chaos.experiments.measurements.availability import TAIL_S, as_the_ring_says
 from chaos.experiments.trial.plan import NODES, ClientPlan, LoadSpec, TrialPlan, in_each
-from chaos.faults.links import CutKind, Direction, isolate, majorities_ring, preferred
-from chaos.faults.plans import Cut, Killed, Paused, known
+from chaos.faults.fault import Fault
+from chaos.faults.links import CutKind, preferred
+from chaos.faults.schedule import after_detection
 from chaos.report.cap_table import QUIET as NO_FAULT
 from chaos.report.cap_table import in_words
 from chaos.workloads.commands import NumberCommands
@@ -68,18 +69,18 @@ class Hardship(NamedTuple):
 
     title: str
     sides: Mapping[str, tuple[str, ...]]
-    fault: Killed | Paused | frozenset[Direction] | None = None
+    fault: Fault | None = None
 
 
 HARDSHIPS: Final[Mapping[str, Hardship]] = {
     CALM: Hardship(NO_FAULT, {"all": NODES}),
-    "split": Hardship("split 2 | 3", SIDES, HALVES),
+    "split": Hardship("split 2 | 3", SIDES, split_in_halves("")),
     "isolation": Hardship(
-        "isolation 1 | 4", {"alone": NODES[:1], "rest": NODES[1:]}, isolate(NODES[0], NODES)
+        "isolation 1 | 4", {"alone": NODES[:1], "rest": NODES[1:]}, Fault.of("split", NODES[0])
     ),
-    "ring": Hardship("ring of majorities", {"all": NODES}, majorities_ring(NODES)),
-    "kill": Hardship("one node killed", _OTHERS, Killed(nodes=(_DOWN,))),
-    "pause": Hardship("one node stands still", _OTHERS, Paused(node=_DOWN)),
+    "ring": Hardship("ring of majorities", {"all": NODES}, Fault.of("ring", NODES)),
+    "kill": Hardship("one node killed", _OTHERS, Fault.of("kill", _DOWN)),
+    "pause": Hardship("one node stands still", _OTHERS, Fault.of("pause", _DOWN)),
 }
 
 FAULTS: Final = tuple(name for name in HARDSHIPS if name != CALM)
@@ -251,12 +252,9 @@ class Matrix(Experiment):
 
 
 def _plan(name: str, hardship: Hardship, kind: CutKind, load: Sequence[LoadSpec]) -> TrialPlan:
-    broken = hardship.fault
-    fault = (
-        Cut(ways=broken, kind=kind, said=hardship.title)
-        if isinstance(broken, frozenset)
-        else broken
-    )
+    fault = hardship.fault
+    if fault and fault.is_of_links:
+        fault = dataclasses.replace(fault, how=kind)
     return TrialPlan(
         name=name,
         title=hardship.title,
@@ -269,6 +267,6 @@ def _plan(name: str, hardship: Hardship, kind: CutKind, load: Sequence[LoadSpec]
         node=_SLOW_HEARTBEATS,
         load=load,
         calm_s=_FAULT_FREE_S if fault else _FAULT_S,
-        faults=() if fault is None else (known(fault, _FAULT_S),),
-        frugal=True,
+        faults=() if fault is None else (after_detection(fault, _FAULT_S),),
+        light_sampling=True,
     )

@@ -8,14 +8,14 @@ from chaos.checkers.rules.coverage import HINT, UNMET
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import all_answered, what_clients_saw
 from chaos.experiments.trial.plan import NODES, MembershipChange, TrialPlan, in_each
-from chaos.faults.links import PAST, CutKind, split
-from chaos.faults.plans import Cut, Killed, Lost, Paused, Scheduled, known
+from chaos.faults.fault import Fault
+from chaos.faults.links import PAST, CutKind
+from chaos.faults.schedule import ScheduledFault, after_detection
 from chaos.workloads.registers import Registers
 from chaos.workloads.write_once import Once
 
 NEW = ("n6", "n7")
 SIDES = {"A": NODES[:2], "B": NODES[2:] + NEW}
-HALVES = split(list(SIDES.values()))
 
 MODES = (ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=2, sloppy=True))
 FEW_REPLICAS = (
@@ -59,7 +59,7 @@ class GrowthInSplit(Experiment):
                 nodes=NODES + NEW,
                 sides=SIDES,
                 load=in_each(MODES, Registers, 50, keys=100),
-                faults=(known(Cut(ways=HALVES, kind=CutKind(cut), said="n1 n2 | n3 to n7")),),
+                faults=(after_detection(Fault.of("split", *SIDES.values(), how=cut)),),
                 change=MembershipChange(through="n3", join=NEW),
             )
             for cut in cuts
@@ -96,7 +96,11 @@ class ReplacedNode(Experiment):
             nodes=(*NODES, "n6"),
             sides={"others": others},
             load=in_each(MODES, Registers, 80, keys=200),
-            faults=(known(Lost(node=dead), lasts_s=0.0),),
+            faults=(
+                ScheduledFault(
+                    Fault.of("wipe", dead), 0.0, after_detection=True, is_permanent=True
+                ),
+            ),
             change=MembershipChange(through=others[0], replace={dead: "n6"}),
         )
         return (plan,)
@@ -123,8 +127,8 @@ class StalledMove(Experiment):
                 *in_each(MODES[:1], Registers, 30, keys=30),
             ),
             faults=(
-                Scheduled(fault=Paused(node="n5"), lasts_s=3),
-                Scheduled(fault=Killed(nodes=("n5",)), at_s=3, lasts_s=0),
+                ScheduledFault(Fault.of("pause", "n5"), lasts_s=3),
+                ScheduledFault(Fault.of("kill", "n5"), at_s=3, lasts_s=0),
             ),
             change=MembershipChange(through="n1", join=("n5",), leave=("n4",), is_first=True),
             calm_s=1,

@@ -1,6 +1,7 @@
 """E3: every node reaches another part of the cluster: a ring of majorities, and a bridge."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from chaos.checkers.findings import Findings, Measurement
@@ -13,16 +14,17 @@ from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import as_the_ring_says
 from chaos.experiments.measurements.partitions import by_coordinator, changes_a_minute, soon_known
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
-from chaos.faults.links import CutKind, bridge, majorities_ring, preferred
-from chaos.faults.plans import Cut, known
+from chaos.faults.fault import Fault
+from chaos.faults.links import preferred
+from chaos.faults.schedule import after_detection
 from chaos.workloads.registers import Registers
 
 RING, BRIDGE = "ring", "bridge"
 MIDDLE = "n3"
 
 SHAPES: Final = {
-    RING: (majorities_ring(NODES), "each sees itself and two neighbours"),
-    BRIDGE: (bridge(NODES[:2], MIDDLE, NODES[3:]), "n1 n2 | n4 n5, and n3 sees both"),
+    RING: (Fault.of("ring", NODES), "each sees itself and two neighbours"),
+    BRIDGE: (Fault.of("cut", NODES[:2], NODES[3:]), "n1 n2 | n4 n5, and n3 sees both"),
 }
 SIDES: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
     RING: {RING: NODES},
@@ -98,7 +100,7 @@ class NoGlobalMajority(Experiment):
                 sides=SIDES[shape],
                 clients=CLIENTS[shape],
                 load=in_each(MODES, Registers, 45, keys=40),
-                faults=(known(Cut(ways=ways, kind=CutKind(preferred(cuts)), said=said), 8),),
+                faults=(after_detection(replace(fault, how=preferred(cuts)), 8),),
             )
-            for shape, (ways, said) in SHAPES.items()
+            for shape, (fault, said) in SHAPES.items()
         )

@@ -13,8 +13,8 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import as_the_ring_says
 from chaos.experiments.measurements.partitions import soon_known
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.links import CutKind, one_way, replies_only, requests_only
-from chaos.faults.plans import Cut, known
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import after_detection
 from chaos.report.words import percent
 from chaos.workloads.registers import Registers
 
@@ -28,17 +28,10 @@ MODES = (
 )
 
 ALL, REPLIES, REQUESTS = "all-lost", "replies-lost", "requests-lost"
-WAYS: Final = one_way([MUTE], NODES)
 LOST: Final = {
-    ALL: (WAYS, f"all that {MUTE} sends to others is lost"),
-    REPLIES: (
-        replies_only(WAYS),
-        f"what {MUTE} replies to others is lost, what it asks them is not",
-    ),
-    REQUESTS: (
-        requests_only(WAYS),
-        f"what {MUTE} asks others is lost, what it replies to them is not",
-    ),
+    ALL: ("", f"all that {MUTE} sends to others is lost"),
+    REPLIES: ("replies", f"what {MUTE} replies to others is lost, what it asks them is not"),
+    REQUESTS: ("requests", f"what {MUTE} asks others is lost, what it replies to them is not"),
 }
 
 ONCE: Final = "no write took effect twice"
@@ -167,7 +160,9 @@ class OneWay(Experiment):
                 title=said,
                 sides=SIDES,
                 load=in_each(MODES, Registers, 50, keys=60, read_fraction=0.3),
-                faults=(known(Cut(ways=ways, kind=CutKind.DROP, said=said)),),
+                faults=(
+                    after_detection(Fault.of("cut", *SIDES.values(), one_way=True, only=only)),
+                ),
             )
-            for name, (ways, said) in LOST.items()
+            for name, (only, said) in LOST.items()
         )

@@ -18,7 +18,8 @@ from chaos.experiments.measurements.availability import as_the_ring_says
 from chaos.experiments.measurements.partitions import known, stale_by_side
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
-from chaos.faults.links import CutKind, between, preferred
+from chaos.faults.fault import Fault
+from chaos.faults.links import preferred
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import Workload
 
@@ -124,9 +125,9 @@ class Partial(Experiment):
         async with AsyncExitStack() as cut:
             async with stage.load(*(Traffic(workload=each, rate_hz=60) for each in registers)):
                 await stage.last(2, "all is well")
-                broken = stage.cut(between(ONE, OTHER), CutKind(stage.plan.cut), f"{ONE} | {OTHER}")
+                broken = stage.inject(Fault.of("cut", ONE, OTHER, how=stage.plan.cut))
                 await cut.enter_async_context(broken)
-                await stage.noticed()
+                await stage.wait_until_noticed()
                 await stage.last(CUT_S, said)
             stage.say("no load, and the link is still cut: waiting until replicas are equal")
             await _relayed(stage, registers)
@@ -140,7 +141,7 @@ async def _relayed(stage: TrialContext, workloads: Sequence[Workload]) -> None:
     async def none_left() -> bool:
         for workload in tuple(left):
             primaries = {place: stage.placements[place].primaries for place in workload.objects()}
-            if await stage.lab.observer.divergent(primaries, primaries) == 0:
+            if await stage.observer.divergent(primaries, primaries) == 0:
                 stage.figures[f"{EQUAL}{workload.mode.name}"] = stage.clock_s() - begun_s
                 left.remove(workload)
         return not left

@@ -20,7 +20,8 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.delays import Delays
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
-from chaos.faults.links import Link, Stream, Toxic, latency
+from chaos.faults.fault import Fault
+from chaos.faults.links import Link, Stream, all_links
 from chaos.workloads.timed_reads import Looks, lag_note
 from chaos.workloads.traced import Traced
 
@@ -123,7 +124,7 @@ class Pbs(Experiment):
         traced.locate(placed)
         for each in looks:
             each.locate(placed)
-        links = sorted(stage.lab.mesh.node_links)
+        links = sorted(all_links(stage.plan.nodes))
         stage.rng.shuffle(links)
         trace = Traffic(workload=traced, rate_hz=TRACED_HZ, clients=(TRACER,))
         async with stage.load(trace):
@@ -133,7 +134,7 @@ class Pbs(Experiment):
         ]
         # The load ends before the delays do: what is under way must not arrive early.
         async with (
-            stage.toxic("latency", _delays(links), "each link has its delay"),
+            stage.inject(*_delays(links)),
             stage.load(trace, *writes),
         ):
             await stage.last(DELAYED_S, "writing, and reading 5 to 150 ms after")
@@ -157,13 +158,15 @@ class Pbs(Experiment):
         )
 
 
-def _delays(links: Sequence[Link]) -> dict[Link, list[Toxic]]:
+def _delays(links: Sequence[Link]) -> list[Fault]:
     """Delays spread evenly from 10 to 200 ms, so that many orders of arrival occur."""
     step_ms = 200 / len(links)
-    return {
-        link: [latency(Stream.UPSTREAM, round(step_ms * number), JITTER_MS)]
+    return [
+        Fault.on_stream(
+            "delay", link, Stream.UPSTREAM, delay_ms=round(step_ms * number), jitter_ms=JITTER_MS
+        )
         for number, link in enumerate(links, start=1)
-    }
+    ]
 
 
 def _points(trial: Trial, delayed: Iterable[Operation], delays: Delays) -> list[Point]:

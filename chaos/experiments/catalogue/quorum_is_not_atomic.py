@@ -22,7 +22,7 @@ from chaos.checkers.support.objects import placements
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
-from chaos.faults.links import Stream, latency
+from chaos.faults.fault import Fault
 from chaos.workloads.races import Races
 
 WRITER, READERS = "writer", ("reader1", "reader2", "reader3", "reader4")
@@ -45,7 +45,6 @@ NEAR_MS: Final = (20, 20)
 FAR_MS: Final = (180, 20)
 """Latency of requests between nodes, and jitter."""
 
-DELAYED: Final = f"requests take 0 to 40 ms, those of {FAR} 160 to 200 ms"
 
 DECIDED: Final = "linearizability was decided for each key"
 FOUND: Final = "a history that is not linearizable was found"
@@ -159,13 +158,16 @@ class QuorumIsNotAtomic(Experiment):
         for each in races:
             each.locate({(p.bucket, p.key): p for p in stage.placements.values()})
         traffics = [Traffic(workload=each, rate_hz=RATE_HZ, clients=(WRITER,)) for each in races]
-        delays = {
-            link: [latency(Stream.UPSTREAM, *(FAR_MS if link.source == FAR else NEAR_MS))]
-            for link in stage.lab.mesh.node_links
-        }
+        near = [node for node in stage.plan.nodes if node != FAR]
+        delays = [
+            Fault.of(
+                "delay", sources, one_way=True, only="requests", delay_ms=ms, jitter_ms=jitter_ms
+            )
+            for sources, (ms, jitter_ms) in [(FAR, FAR_MS), *((node, NEAR_MS) for node in near)]
+        ]
         async with stage.load(*traffics):
             await stage.last(CALM_S, "all is well")
-            async with stage.toxic("latency", delays, DELAYED):
+            async with stage.inject(*delays):
                 await stage.last(DELAYED_S, "a writer and four readers race for key after key")
 
 

@@ -13,7 +13,8 @@ from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.experiments.trial.run_plan import play
-from chaos.faults.plans import Killed, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.registers import Registers
 
 STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
@@ -66,7 +67,7 @@ class ReadRepair(Experiment):
                 name="missed",
                 title="a node missed some seconds of writes",
                 load=in_each((STRICT,), Registers, 80, keys=KEYS, read_fraction=0.0),
-                faults=[Scheduled(fault=Killed(nodes=(Random(seed).choice(NODES),)), lasts_s=4.0)],
+                faults=[ScheduledFault(Fault.of("kill", Random(seed).choice(NODES)), lasts_s=4.0)],
                 after_s=0.0,
                 node={"anti_entropy": False, "hinted_handoff": False, "hint_age_s_max": 1.0},
             ),
@@ -74,7 +75,7 @@ class ReadRepair(Experiment):
 
     async def perform(self, stage: TrialContext) -> None:
         await play(stage)
-        await stage.noticed()
+        await stage.wait_until_noticed()
         stage.figures[BEHIND] = await stage.differing()
         stage.say("reading each key once")
         [client, *_] = stage.clients.values()

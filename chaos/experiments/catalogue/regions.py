@@ -1,6 +1,5 @@
 """E41: the link between two regions is cut under load, and then a region is lost."""
 
-import asyncio
 from collections.abc import Sequence
 from typing import Final
 
@@ -27,14 +26,14 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan, in_each
 from chaos.experiments.trial.run_plan import play, traffics_of
-from chaos.faults.links import CutKind, preferred, split
-from chaos.faults.plans import Cut, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.links import preferred
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.cart import Cart
 from chaos.workloads.counters import Tallies
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.logins import Logins
 from chaos.workloads.redis_clients import REDIS, RedisClients
-from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 
 SIDES: Final = {region: tuple(f"{region}.n{n}" for n in (1, 2, 3)) for region in ("eu", "us")}
@@ -70,7 +69,7 @@ class TwoRegions(Experiment):
     predicted = "Nothing."
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        cut = Cut(ways=split([*SIDES.values()]), kind=CutKind(preferred(cuts)), said="eu | us")
+        cut = Fault.of("split", *SIDES.values(), how=preferred(cuts))
         both_doors = (
             *in_each([_HTTP], Cart, 12),
             *in_each([_HTTP], Deletes, 12),
@@ -87,7 +86,7 @@ class TwoRegions(Experiment):
                 sides=SIDES,
                 parameters={"claims": "each"},
                 load=load,
-                faults=[Scheduled(fault=cut, lasts_s=lasts_s)],
+                faults=[ScheduledFault(cut, lasts_s=lasts_s)],
                 calm_s=3.0,
             )
             for name, title, load, lasts_s in (
@@ -122,17 +121,17 @@ async def _lose_us(stage: TrialContext) -> None:
     (cut,) = stage.plan.faults
     async with stage.load(*traffics_of(stage.plan)):
         await stage.last(stage.plan.calm_s, "all is well")
-        async with stage.broken(cut.fault) as said:
+        async with stage.inject(cut.fault) as said:
             await stage.last(cut.lasts_s, said)
             stage.mark("asked")
             try:
-                async with Client([stage.lab.nodes["us.n1"].url]) as client:
+                async with stage.operator_client("us.n1") as client:
                     (eu,) = (await client.regions.status()).regions
             except DynamoError as error:
                 raise ClusterError(f"us does not tell its lag: {error}") from error
             if eu.lag_ms is not None:
                 stage.figures[LAG] = eu.lag_ms / 1000
-            await asyncio.gather(*map(stage.kill_for_good, SIDES["us"]))
+            await stage.inject_for_good(Fault.of("kill", SIDES["us"]))
             stage.members = SIDES["eu"]
         await stage.last(stage.plan.after_s, "eu goes on alone")
 

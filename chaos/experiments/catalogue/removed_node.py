@@ -16,7 +16,7 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import by_phase
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.links import Link, Stream, latency
+from chaos.faults.fault import Fault
 from chaos.workloads.registers import Registers
 from dynamo.errors import DynamoError
 
@@ -24,7 +24,6 @@ MODES: Final = (ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=
 
 WATCHED_S: Final = 5.0
 _LOOK_S: Final = 0.05
-_LATE: Final = (latency(Stream.UPSTREAM, 500),)
 
 BACK: Final = "nodes that take the removed node for a member"
 FORGOT: Final = "times that a node had known of the removal, and did no more"
@@ -83,11 +82,12 @@ class RemovedNode(Experiment):
         async with stage.load(*traffics):
             await stage.last(stage.plan.calm_s, "all is well")
             # Otherwise a request might tell it of the removal before it has gossiped.
-            late = {Link(node, away): _LATE for node in NODES if node not in (away, gone)}
-            async with stage.toxic("latency", late, f"late requests to {away}"), stage.killed(away):
-                await stage.lose(gone)
-                await stage.noticed()
-                await stage.remove(gone)
+            others = [node for node in NODES if node not in (away, gone)]
+            late = Fault.of("delay", others, away, one_way=True, only="requests", delay_ms=500)
+            async with stage.inject(late), stage.inject(Fault.of("kill", away)):
+                await stage.inject_for_good(Fault.of("wipe", gone))
+                await stage.wait_until_noticed()
+                await stage.remove_member(gone)
                 await stage.last(1, f"{gone} is removed, and {away} does not know")
             stage.say(f"{away} is back, and took {gone} for a member")
             await _watch(stage, gone)
@@ -101,7 +101,7 @@ async def _watch(stage: TrialContext, gone: str) -> None:
     while stage.clock_s() < until_s:
         for node in stage.serving:
             try:
-                members = await stage.lab.observer.members(node)
+                members = await stage.observer.members(node)
             except DynamoError:
                 continue  # a busy machine, or a crash that another rule reports
             if gone not in members:
@@ -111,7 +111,9 @@ async def _watch(stage: TrialContext, gone: str) -> None:
                 forgot += 1
         await asyncio.sleep(_LOOK_S)
     # Gossip may undo and redo it between two polls, or while the other node is still starting.
-    logged = sum(_revivals(stage.lab.nodes[node].log_path, gone) for node in stage.serving)
+    logged = sum(
+        _revivals(stage.deployment.directory / node / "log", gone) for node in stage.serving
+    )
     stage.figures |= {FORGOT: max(forgot, logged), BACK: len(stage.serving) - len(knows)}
 
 

@@ -13,8 +13,8 @@ from chaos.checkers.support.spans import core
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import TAIL_S, percent_ok, quantile_ms
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.links import Stream, all_links, latency
-from chaos.faults.plans import Disturbed, FaultPlan, Killed, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.redis_clients import REDIS, RedisClients
 from chaos.workloads.registers import Registers
 
@@ -90,14 +90,10 @@ class SickNode(Experiment):
     expect = (no_worse_than_dead,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        node, late = Random(seed).choice(NODES), [latency(way, LATENCY_MS) for way in Stream]
-        faults: dict[str, FaultPlan] = {
-            "sick": Disturbed(
-                kind="latency",
-                toxics={link: late for link in all_links(NODES) if node in link},
-                said=f"the links of {node} take {LATENCY_MS} ms each way",
-            ),
-            "dead": Killed(nodes=(node,)),
+        node = Random(seed).choice(NODES)
+        faults = {
+            "sick": Fault.of("delay", node, delay_ms=LATENCY_MS),
+            "dead": Fault.of("kill", node),
         }
         return tuple(
             TrialPlan(
@@ -105,7 +101,7 @@ class SickNode(Experiment):
                 title=f"one {name} node",
                 sides={"others": tuple(other for other in NODES if other != node)},
                 load=LOAD,
-                faults=[Scheduled(fault=fault, lasts_s=FAULT_S)],
+                faults=[ScheduledFault(fault, lasts_s=FAULT_S)],
             )
             for name, fault in faults.items()
         )

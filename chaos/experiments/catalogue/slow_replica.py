@@ -17,8 +17,8 @@ from chaos.checkers.support.spans import core
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import ACTIONS, TAIL_S, quantile_ms, suspicions
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.links import Link, Stream, Toxic, all_links, latency
-from chaos.faults.plans import Disturbed, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.registers import Registers
 
 ONE: Final = ConsistencyMode(r=1, w=1, sloppy=True)
@@ -215,23 +215,14 @@ class SlowReplica(Experiment):
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         slow = Random(seed).choice(NODES)
-        said = f"all that {slow} sends comes {LATENCY_MS}±{JITTER_MS} ms late"
-        fault = Disturbed(kind="latency", toxics=_late(slow), said=said)
+        fault = Fault.of("delay", slow, one_way=True, delay_ms=LATENCY_MS, jitter_ms=JITTER_MS)
         plan = TrialPlan(
             name="slow",
             title="one slow node",
             sides={"others": tuple(node for node in NODES if node != slow)},
             load=in_each((ONE, TWO, ALL), Registers, 35, keys=60),
-            faults=[Scheduled(fault=fault, lasts_s=SLOW_S)],
+            faults=[ScheduledFault(fault, lasts_s=SLOW_S)],
             calm_s=3,
             node={"replica_timeout_s": 1.0},
         )
         return (plan,)
-
-
-def _late(slow: str) -> dict[Link, Sequence[Toxic]]:
-    """What the node sends: requests on links that it dials, replies on those that others do."""
-    up, down = (latency(way, LATENCY_MS, JITTER_MS) for way in (Stream.UPSTREAM, Stream.DOWNSTREAM))
-    return {
-        link: [up if link.source == slow else down] for link in all_links(NODES) if slow in link
-    }

@@ -17,8 +17,9 @@ from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.experiments.trial.run_plan import traffics_of
-from chaos.faults.links import CutKind, preferred, split
-from chaos.faults.plans import Cut, Killed, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.links import preferred
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.clients.redis import CommandError
 from chaos.workloads.redis_clients import REDIS
 from chaos.workloads.registers import Registers
@@ -94,8 +95,8 @@ class SmallDisks(Experiment):
     expect = (space,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        down = Killed(nodes=(NODES[2],))
-        cut = Cut(ways=split([*SIDES.values()]), kind=CutKind(preferred(cuts)), said="eu | us")
+        down = Fault.of("kill", NODES[2])
+        cut = Fault.of("split", *SIDES.values(), how=preferred(cuts))
         return tuple(
             TrialPlan(
                 name=name,
@@ -107,7 +108,7 @@ class SmallDisks(Experiment):
                 node={"map_bytes_max": DISK_BYTES, "replica_timeout_s": 2.0},
                 parameters={"claims": "each"},
                 load=in_each([_STRICT], Registers, 10, keys=10),
-                faults=[Scheduled(fault=fault, lasts_s=0)],
+                faults=[ScheduledFault(fault, lasts_s=0)],
                 expected_s=expected_s,
             )
             for name, title, fault, expected_s in (
@@ -125,14 +126,14 @@ class SmallDisks(Experiment):
             await stage.set_database(str(DATABASE), {"eviction": "volatile-ttl"})
         async with stage.load(*traffics_of(stage.plan)):
             await stage.last(stage.plan.calm_s, "all is well")
-            async with stage.broken(stage.plan.faults[0].fault):
-                await stage.noticed()
+            async with stage.inject(stage.plan.faults[0].fault):
+                await stage.wait_until_noticed()
                 stage.say("writing ten times the size of a disk")
                 await asyncio.gather(*(one.write_large(evicts=evicts) for one in writers))
                 stage.figures[REFUSED] = sum(one.refused for one in writers)
                 stage.figures[FAILED] = sum(one.failed - one.refused for one in writers)
                 if evicts:
-                    figures = await stage.lab.observer.figures(stage.serving)
+                    figures = await stage.observer.figures(stage.serving)
                     stage.figures[EVICTED] = sum(
                         of["evicted_keys_total"] for of in figures.values()
                     )
@@ -218,7 +219,7 @@ async def _repair(stage: TrialContext) -> None:
 
 async def _recover(stage: TrialContext, writers: Sequence[_Writer]) -> None:
     async def is_free() -> bool:
-        figures = await stage.lab.observer.figures(stage.members)
+        figures = await stage.observer.figures(stage.members)
         free = [of["store_free_bytes"] > DISK_BYTES * 3 / 4 for of in figures.values()]
         if len(free) < len(stage.members) or not all(free):
             return False

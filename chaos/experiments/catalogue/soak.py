@@ -18,8 +18,8 @@ from chaos.experiments.measurements.availability import TAIL_S, percent_ok
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan, crew
 from chaos.experiments.trial.run_plan import play
+from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
-from chaos.faults.plans import ClockOff, FaultPlan
 from chaos.workloads.write_once import Once
 
 CALM_S: Final = 3.0
@@ -100,6 +100,7 @@ class Soak(Experiment):
                 clients=CREW,
                 load=drawn.load,
                 faults=drawn.faults,
+                load_pauses_s=drawn.load_pauses_s,
                 calm_s=CALM_S,
                 after_s=AFTER_S,
                 node=drawn.node,
@@ -110,13 +111,13 @@ class Soak(Experiment):
 
     async def perform(self, stage: TrialContext) -> None:
         _announce(stage)
-        clocks = sum(isinstance(each.fault, ClockOff) for each in stage.plan.faults)
+        clocks = sum(each.fault.kind == "clock" for each in stage.plan.faults)
         dated = Once(_ANYWHERE, keys=_DATED_KEYS * clocks, name="dated")
         await stage.prepare(dated)
 
-        async def date(fault: FaultPlan) -> None:
-            if isinstance(fault, ClockOff):
-                await _date(stage, fault.node, dated)
+        async def date(fault: Fault) -> None:
+            if fault.kind == "clock":
+                await _date(stage, fault.nodes[0], dated)
 
         await play(stage, then=date)
 

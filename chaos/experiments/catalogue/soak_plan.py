@@ -4,9 +4,9 @@ Swarm testing (Groce et al., 2012; TigerBeetle's VOPR): each round first draws a
 options, and then uses only these. That reaches states which a mix of everything never does.
 """
 
-import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import combinations
 from random import Random
 from typing import Final, NamedTuple, TypeVar
 
@@ -15,38 +15,13 @@ from msgspec import structs
 from chaos.checkers.recordings.expiry import TOUCHED_S
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.experiments.trial.plan import NODES, LoadSpec, MembershipChange, in_each
-from chaos.faults.links import (
-    CutKind,
-    Link,
-    Stream,
-    Toxic,
-    bandwidth,
-    between,
-    bridge,
-    isolate,
-    latency,
-    limit_data,
-    majorities_ring,
-    one_way,
-    replies_only,
-    requests_only,
-    reset_peer,
-    slicer,
-    split,
-)
-from chaos.faults.plans import (
+from chaos.faults.fault import Fault
+from chaos.faults.generator import CUT_SHAPES, FaultTarget
+from chaos.faults.links import CutKind
+from chaos.faults.schedule import (
     STUTTER_PERIOD_S,
-    ClockOff,
-    Cut,
-    DiskFull,
-    Disturbed,
-    FaultPlan,
-    Idle,
-    Killed,
-    Moment,
-    OldDisk,
-    Paused,
-    Scheduled,
+    KillTrigger,
+    ScheduledFault,
     stutter,
 )
 from chaos.workloads.blind import Blind
@@ -119,14 +94,11 @@ FEATURES: Final[Mapping[str, tuple[LoadSpec, ...]]] = {
 _NEED_RIGHT_CLOCKS: Final = ("leases", "expiry", "rival TTLs")
 """A node that is cut off from most clocks goes by its own, so TTLs are then not exact."""
 
-_CUTS: Final = (
-    *("split", "isolation", "ring", "bridge", "one way"),
-    *("pair", "dispute", "swizzle", "flapping"),
-)
-_DISTURBANCES: Final = ("latency", "bandwidth", "torn", "reset")
+_CUTS: Final = (*CUT_SHAPES, "requests or replies", "swizzle", "flapping")
+_DISTURBANCES: Final = ("delay", "throttle", "tear", "reset-links")
 _DOWNS: Final = (
     *("kill", "kill all", "checkpoint", "pause", "stutter"),
-    *("idle", "wipe", "clock", "full"),
+    *("idle", "wipe", "clock", "fill-disk"),
 )
 
 SPARE: Final = "n6"
@@ -141,6 +113,7 @@ _ONCE_RATE_HZ: Final = 3.0
 _GAP_S: Final = (0.5, 3.0)
 _RATE_HZ: Final = (60.0, 140.0)
 _PLAIN_RATE_HZ_MIN: Final = 40.0  # however much the features take
+_IDLE_S: Final = 1.5
 _RECOVERY_S: Final = 4.0  # a node that was down needs some time to start, and to catch up
 
 _T = TypeVar("_T")
@@ -155,19 +128,21 @@ class Round:
         load: what is asked.
         node: settings of every node.
         faults: by their beginning.
+        load_pauses_s: as in `TrialPlan`.
         change: of the members, just before the faults.
     """
 
     lasts_s: float
     load: tuple[LoadSpec, ...]
     node: Mapping[str, object]
-    faults: tuple[Scheduled, ...]
+    faults: tuple[ScheduledFault, ...]
+    load_pauses_s: tuple[tuple[float, float], ...] = ()
     change: MembershipChange | None = None
 
     @property
     def clocks(self) -> int:
         """How often a clock is wrong."""
-        return sum(isinstance(each.fault, ClockOff) for each in self.faults)
+        return sum(each.fault.kind == "clock" for each in self.faults)
 
 
 def draw(
@@ -191,19 +166,17 @@ def _round(
     if "wipe" in downs:
         # A wrong clock is detected by writes with W=1, which a lost disk could take with it.
         downs = [kind for kind in downs if kind != "clock"]
-    if sys.platform != "linux":
-        downs = [kind for kind in downs if kind != "full"]
     change = None if "wipe" in downs else rng.choice((None, *_CHANGES))
-    newcomer: list[FaultPlan] = [Paused(node=SPARE), Killed(nodes=(SPARE,))]
-    lanes = [
-        [Scheduled(fault=rng.choice(newcomer), lasts_s=2.0)] if change and change.join else [],
-        _lane(rng, lasts_s, _some(rng, _CUTS, fewest=1), _cuts(ways_to_cut)),
-        _lane(rng, lasts_s, _some(rng, _DISTURBANCES, fewest=0), _disturbances(clients)),
-        _lane(rng, lasts_s, downs, _downs, rest_s=_RECOVERY_S),
-    ]
-    faults = _one_wipe(
-        sorted((each for lane in lanes for each in lane), key=lambda each: each.at_s)
-    )
+    drawn = []
+    if change and change.join:
+        drawn.append(ScheduledFault(Fault.of(rng.choice(("pause", "kill")), SPARE), 2.0))
+    for slot in _slots(rng, lasts_s, _some(rng, _CUTS, fewest=1)):
+        drawn += _cuts(rng, slot, rng.choice(ways_to_cut))
+    for slot in _slots(rng, lasts_s, _some(rng, _DISTURBANCES, fewest=0)):
+        drawn += map(slot.schedule, _disturbances(rng, slot.kind, clients))
+    for slot in (of_nodes := _slots(rng, lasts_s, downs, rest_s=_RECOVERY_S)):
+        drawn += _downs(rng, slot)
+    faults = _one_wipe(sorted(drawn, key=lambda each: each.at_s))
     features = [name for name in FEATURES if rng.random() < 0.6]
     if "clock" in downs:
         features = [name for name in features if name not in _NEED_RIGHT_CLOCKS]
@@ -214,6 +187,7 @@ def _round(
         change=change,
         node=_settings(rng),
         faults=tuple(faults),
+        load_pauses_s=tuple((slot.at_s, _IDLE_S) for slot in of_nodes if slot.kind == "idle"),
     )
 
 
@@ -292,182 +266,95 @@ def _settings(rng: Random) -> dict[str, object]:
 # ---- what breaks
 
 
-_Draw = Callable[[Random, str, float, float], Iterator[Scheduled]]
-"""Draws faults of a kind, given their start and their total duration."""
+class _Slot(NamedTuple):
+    """The time for one kind of trouble."""
+
+    kind: str
+    at_s: float
+    lasts_s: float
+
+    def schedule(self, fault: Fault) -> ScheduledFault:
+        return ScheduledFault(fault, self.lasts_s, at_s=self.at_s)
 
 
-def _lane(
-    rng: Random, lasts_s: float, kinds: Sequence[str], draw_kind: _Draw, *, rest_s: float = 0.0
-) -> list[Scheduled]:
-    """Faults one after the other, none of which lasts beyond the end."""
-    found: list[Scheduled] = []
-    at_s = rng.uniform(*_GAP_S)
+def _slots(rng: Random, lasts_s: float, kinds: Sequence[str], rest_s: float = 0.0) -> list[_Slot]:
+    """Slots one after the other, none of which lasts beyond the end."""
+    slots, at_s = [], rng.uniform(*_GAP_S)
     while kinds and at_s < lasts_s - 2:
-        each_s = min(rng.uniform(2, 7), lasts_s - at_s)
-        found += draw_kind(rng, rng.choice(kinds), at_s, each_s)
-        at_s += each_s + rest_s + rng.uniform(*_GAP_S)
-    return found
+        slots.append(_Slot(rng.choice(kinds), at_s, min(rng.uniform(2, 7), lasts_s - at_s)))
+        at_s += slots[-1].lasts_s + rest_s + rng.uniform(*_GAP_S)
+    return slots
 
 
-def _cuts(ways_to_cut: Sequence[CutKind]) -> _Draw:
-    def faults(rng: Random, kind: str, at_s: float, lasts_s: float) -> Iterator[Scheduled]:
-        how = rng.choice(ways_to_cut)
-        if kind == "swizzle":
-            yield from _swizzle(rng, how, at_s, lasts_s)
-        elif kind == "flapping":
-            yield from _flapping(rng, how, at_s, lasts_s)
-        else:
-            yield Scheduled(at_s=at_s, lasts_s=lasts_s, fault=_cut(rng, kind, how))
+def _cuts(rng: Random, slot: _Slot, how: CutKind) -> Iterator[ScheduledFault]:
+    def draw_cut(shape: str) -> Fault:
+        return replace(CUT_SHAPES[shape](FaultTarget(rng, NODES)), how=how)
 
-    return faults
-
-
-def _cut(rng: Random, kind: str, how: CutKind) -> Cut:
-    nodes = rng.sample(NODES, len(NODES))
-    size = rng.randint(1, 2)
-    few, many = sorted(nodes[:size]), sorted(nodes[size:])
-    match kind:
-        case "split":
-            return Cut(ways=split((few, many)), kind=how, said=f"{_all(few)} | {_all(many)}")
-        case "isolation":
-            ways = isolate(nodes[0], nodes)
-            return Cut(ways=ways, kind=how, said=f"{nodes[0]} | all others")
-        case "ring":
-            said = f"ring of majorities {_all(nodes)}"
-            return Cut(ways=majorities_ring(nodes), kind=how, said=said)
-        case "bridge":
-            left, middle, right = sorted(nodes[:2]), nodes[2], sorted(nodes[3:])
-            said = f"{_all(left)} | {_all(right)}, {middle} between them"
-            return Cut(ways=bridge(left, middle, right), kind=how, said=said)
-        case "pair" | "dispute":  # the nodes disagree about who is down
-            others = sorted(nodes[1 : 2 if kind == "pair" else 3])
-            ways = split((nodes[:1], others))
-            return Cut(ways=ways, kind=how, said=f"{nodes[0]} | {_all(others)} only")
-    return _one_way(rng, nodes, how)
+    if slot.kind == "swizzle":  # pairs are parted one by one, and joined again in another order
+        pairs = rng.sample(list(combinations(NODES, 2)), rng.randint(3, 5))
+        step_s, ends = slot.lasts_s / 3 / len(pairs), rng.sample(range(len(pairs)), len(pairs))
+        for place, (pair, end) in enumerate(zip(pairs, ends, strict=True)):
+            at_s, lasts_s = slot.at_s + place * step_s, slot.lasts_s - (place + end) * step_s
+            yield ScheduledFault(Fault.of("cut", *pair, how=how), lasts_s, at_s=at_s)
+    elif slot.kind == "flapping":
+        cut, period_s = draw_cut(rng.choice(("split", "isolate"))), rng.uniform(1.6, 2.4)
+        for number in range(max(1, int(slot.lasts_s / period_s))):
+            yield ScheduledFault(cut, period_s / 2, at_s=slot.at_s + number * period_s)
+    elif slot.kind == "requests or replies":  # replies alone cannot be refused
+        only = "requests" if how is CutKind.REFUSE else rng.choice(("requests", "replies"))
+        yield slot.schedule(replace(draw_cut("isolate"), only=only))
+    else:
+        yield slot.schedule(draw_cut(slot.kind))
 
 
-def _one_way(rng: Random, nodes: Sequence[str], how: CutKind) -> Cut:
-    """Cuts what one node sends, or what it receives; possibly only requests or only replies."""
-    node, others = nodes[0], nodes[1:]
-    outwards = rng.random() < 0.5
-    ways = one_way([node], others) if outwards else one_way(others, [node])
-    said = f"{node} -> all others" if outwards else f"all others -> {node}"
-    part = rng.choice(("all", "requests", "replies"))
-    if part == "requests":
-        return Cut(ways=requests_only(ways), kind=how, said=f"{said}, requests only")
-    if part == "replies" and how is not CutKind.REFUSE:  # replies alone cannot be refused
-        return Cut(ways=replies_only(ways), kind=how, said=f"{said}, replies only")
-    return Cut(ways=ways, kind=how, said=said)
+def _disturbances(rng: Random, kind: str, clients: Sequence[str]) -> list[Fault]:
+    """Faults of all links, of those of one node, or of those of the clients to one node."""
+    node, delay_ms = rng.choice(NODES), rng.randint(20, 150)
+    groups = rng.choice([NODES, [node], [clients, node]])
+    options: Mapping[str, object] = {
+        "delay": {"delay_ms": delay_ms, "jitter_ms": rng.randint(0, delay_ms)},
+        "throttle": {"kb_per_s": rng.randint(20, 100)},
+        "tear": {"size_bytes": rng.randint(50, 5000)},
+        "reset-links": {"delay_ms": rng.randint(0, 300)},
+    }[kind]
+    only = rng.choice(("requests", "replies", ""))
+    slices = [Fault.of("slice", *groups, only=only)] * (kind == "tear")
+    return [Fault.of(kind, *groups, only=only, **options), *slices]
 
 
-def _swizzle(rng: Random, how: CutKind, at_s: float, lasts_s: float) -> Iterator[Scheduled]:
-    """Pairs of nodes are parted one by one, and joined again in another order."""
-    pairs = rng.sample([(a, b) for a in NODES for b in NODES if a < b], rng.randint(3, 5))
-    step_s = lasts_s / 3 / len(pairs)
-    ends = rng.sample(range(len(pairs)), len(pairs))
-    for place, ((a, b), end) in enumerate(zip(pairs, ends, strict=True)):
-        begins_s = at_s + place * step_s
-        ends_s = at_s + lasts_s - end * step_s
-        cut = Cut(ways=between(a, b), kind=how, said=f"{a} | {b} (swizzle)")
-        yield Scheduled(at_s=begins_s, lasts_s=ends_s - begins_s, fault=cut)
-
-
-def _flapping(rng: Random, how: CutKind, at_s: float, lasts_s: float) -> Iterator[Scheduled]:
-    """The same cut comes and goes."""
-    cut = _cut(rng, rng.choice(("split", "isolation")), how)
-    period_s = rng.uniform(1.6, 2.4)
-    for number in range(max(1, int(lasts_s / period_s))):
-        yield Scheduled(at_s=at_s + number * period_s, lasts_s=period_s / 2, fault=cut)
-
-
-def _disturbances(clients: Sequence[str]) -> _Draw:
-    def faults(rng: Random, kind: str, at_s: float, lasts_s: float) -> Iterator[Scheduled]:
-        links, where = _links(rng, clients)
-        toxics, what = _toxics(rng, kind)
-        fault = Disturbed(kind=kind, toxics=dict.fromkeys(links, toxics), said=f"{what} on {where}")
-        yield Scheduled(at_s=at_s, lasts_s=lasts_s, fault=fault)
-
-    return faults
-
-
-def _links(rng: Random, clients: Sequence[str]) -> tuple[frozenset[Link], str]:
-    among = frozenset(Link(a, b) for a in NODES for b in NODES if a != b)
-    node = rng.choice(NODES)
-    match rng.choice(("all", "of a node", "to a node", "of clients")):
-        case "all":
-            return among, "all links between nodes"
-        case "of a node":
-            return frozenset(link for link in among if node in link), f"the links of {node}"
-        case "to a node":
-            return frozenset(link for link in among if link.target == node), f"links to {node}"
-    return frozenset(Link(client, node) for client in clients), f"all clients' links to {node}"
-
-
-def _toxics(rng: Random, kind: str) -> tuple[tuple[Toxic, ...], str]:
-    streams = rng.choice(((Stream.UPSTREAM,), (Stream.DOWNSTREAM,), tuple(Stream)))
-    which = " and ".join(stream.value for stream in streams)
-    match kind:
-        case "latency":
-            late_ms = rng.randint(20, 150)
-            vary_ms = rng.randint(0, late_ms)
-            toxics = tuple(latency(stream, late_ms, vary_ms) for stream in streams)
-            return toxics, f"{late_ms}±{vary_ms} ms {which}"
-        case "bandwidth":
-            rate = rng.randint(20, 100)
-            return tuple(bandwidth(stream, rate) for stream in streams), f"{rate} kB/s {which}"
-        case "torn":
-            most = rng.randint(50, 5000)
-            cut = tuple(limit_data(stream, most) for stream in streams)
-            sliced = tuple(slicer(stream, 20, 10, 100) for stream in streams)
-            return sliced + cut, f"connections torn after {most} bytes {which}"
-    after_ms = rng.randint(0, 300)
-    toxics = tuple(reset_peer(stream, after_ms) for stream in streams)
-    return toxics, f"connections reset after {after_ms} ms {which}"
-
-
-def _downs(rng: Random, kind: str, at_s: float, lasts_s: float) -> Iterator[Scheduled]:
+def _downs(rng: Random, slot: _Slot) -> Iterator[ScheduledFault]:
     nodes = rng.sample(NODES, 2)
-    fault: FaultPlan
-    match kind:
+    match slot.kind:
         case "kill":
-            fault = Killed(nodes=tuple(nodes) if rng.random() < 0.3 else (nodes[0],))
+            yield slot.schedule(Fault.of("kill", nodes if rng.random() < 0.3 else nodes[0]))
         case "kill all":
-            fault, lasts_s = Killed(nodes=NODES, moment=Moment.ACKNOWLEDGEMENT), 0.5
+            trigger = KillTrigger.ACKNOWLEDGEMENT
+            yield ScheduledFault(Fault.of("kill", NODES), 0.5, at_s=slot.at_s, trigger=trigger)
         case "checkpoint":
-            fault, lasts_s = Killed(nodes=tuple(nodes), moment=Moment.CHECKPOINT), 0.5
-        case "idle":
-            fault, lasts_s = Idle(), 1.5
-        case "full":
-            fault = DiskFull(nodes=tuple(nodes))
-        case "wipe" if rng.random() < 0.5:
-            fault = OldDisk(node=nodes[0])
+            trigger = KillTrigger.CHECKPOINT
+            yield ScheduledFault(Fault.of("kill", nodes), 0.5, at_s=slot.at_s, trigger=trigger)
+        case "fill-disk":
+            yield slot.schedule(Fault.of("fill-disk", nodes))
         case "wipe":
-            fault = Killed(nodes=(nodes[0],), wiped=True)
+            yield slot.schedule(Fault.of(rng.choice(("old-disk", "wipe")), nodes[0]))
         case "stutter":
-            yield from stutter(nodes[:1] * max(1, int(lasts_s / STUTTER_PERIOD_S)), at_s)
-            return
+            yield from stutter(nodes[:1] * max(1, int(slot.lasts_s / STUTTER_PERIOD_S)), slot.at_s)
         case "pause":
-            fault = Paused(node=nodes[0])
-        case _:
+            yield slot.schedule(Fault.of("pause", nodes[0]))
+        case "clock":
             offset_s = round(rng.choice((-1, 1)) * rng.uniform(1, 30), 1)
-            fault = ClockOff(node=nodes[0], offset_s=offset_s)
-    yield Scheduled(at_s=at_s, lasts_s=lasts_s, fault=fault)
+            yield slot.schedule(Fault.of("clock", nodes[0], offset_s=offset_s))
 
 
-def _one_wipe(faults: Sequence[Scheduled]) -> Iterator[Scheduled]:
+def _one_wipe(faults: Sequence[ScheduledFault]) -> Iterator[ScheduledFault]:
     """Keeps the first loss of a disk, and turns later ones into kills.
 
     A second lost disk could take the last copy of a write, unless the first was refilled by then.
     """
-    wiped = False
+    has_wiped = False
     for each in faults:
-        match each.fault:
-            case Killed(nodes=(node,), wiped=True) | OldDisk(node=node):
-                yield replace(each, fault=Killed(nodes=(node,))) if wiped else each
-                wiped = True
-            case _:
-                yield each
-
-
-def _all(nodes: Sequence[str]) -> str:
-    return " ".join(nodes)
+        is_wipe = each.fault.kind in ("wipe", "old-disk")
+        yield (
+            replace(each, fault=replace(each.fault, kind="kill")) if is_wipe and has_wiped else each
+        )
+        has_wiped |= is_wipe

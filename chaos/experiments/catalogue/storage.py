@@ -8,12 +8,12 @@ from chaos.checkers.findings import RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.messages import Breach, ruled
+from chaos.clusters.cluster import OLD_DISKS_REFUSED
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import by_phase
-from chaos.experiments.trial.nemesis import OLD_DISKS_REFUSED
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.faults.links import Link, Stream, latency
-from chaos.faults.plans import DiskFull, Disturbed, Killed, Moment, OldDisk, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import KillTrigger, ScheduledFault
 from chaos.workloads.blind import Blind
 from chaos.workloads.registers import Registers
 from chaos.workloads.write_once import Once
@@ -49,9 +49,8 @@ class LostMemory(Experiment):
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         node = Random(seed).choice(NODES)
-        wipe = Killed(nodes=(node,), wiped=True)
-        delays = {Link(node, to): [latency(Stream.UPSTREAM, 150)] for to in NODES if to != node}
-        slow = Disturbed(kind="latency", toxics=delays, said=f"150 ms from {node} to the others")
+        wipe = Fault.of("wipe", node)
+        slow = Fault.of("delay", node, one_way=True, only="requests", delay_ms=150)
         return (
             TrialPlan(
                 name="wiped",
@@ -61,7 +60,7 @@ class LostMemory(Experiment):
                     # So many keys that most get no hint, which would bring their counters back.
                     *in_each((SLOPPY,), Blind, 80, keys=300),
                 ),
-                faults=[Scheduled(fault=wipe, lasts_s=0.5), Scheduled(fault=slow, lasts_s=9)],
+                faults=[ScheduledFault(wipe, lasts_s=0.5), ScheduledFault(slow, lasts_s=9)],
                 calm_s=6,
                 after_s=2,
                 node={"anti_entropy_interval_s": 3.0},
@@ -91,10 +90,9 @@ class PowerCut(Experiment):
                 name="dark",
                 title="no node has power",
                 load=in_each((STRICT, ONE), Registers, 60, keys=60, read_fraction=0.2),
-                faults=[Scheduled(fault=Killed(nodes=NODES, power_cut=True), lasts_s=0.5)],
+                faults=[ScheduledFault(Fault.of("power-cut", NODES), lasts_s=0.5)],
                 calm_s=4,
                 after_s=2.5,
-                power_may_fail=True,
             ),
         )
 
@@ -123,9 +121,14 @@ class TimedKills(Experiment):
                 *in_each([STRICT], Registers, 10, keys=10),
             ),
             faults=(
-                Scheduled(fault=Killed(nodes=NODES[:3], moment=Moment.CHECKPOINT), lasts_s=0),
-                Scheduled(
-                    fault=Killed(nodes=NODES[:3], moment=Moment.ACKNOWLEDGEMENT), at_s=5, lasts_s=0
+                ScheduledFault(
+                    Fault.of("kill", NODES[:3]), lasts_s=0, trigger=KillTrigger.CHECKPOINT
+                ),
+                ScheduledFault(
+                    Fault.of("kill", NODES[:3]),
+                    lasts_s=0,
+                    at_s=5,
+                    trigger=KillTrigger.ACKNOWLEDGEMENT,
                 ),
             ),
         )
@@ -171,8 +174,8 @@ class BadDisks(Experiment):
                 *in_each([SLOPPY], Registers, 20, keys=20),
             ),
             faults=(
-                Scheduled(fault=DiskFull(nodes=("n1", "n2")), lasts_s=4),
-                Scheduled(fault=OldDisk(node="n3"), at_s=4, lasts_s=4),
+                ScheduledFault(Fault.parse("fill-disk n1,n2"), lasts_s=4),
+                ScheduledFault(Fault.parse("old-disk n3"), at_s=4, lasts_s=4),
             ),
             calm_s=1,
         )

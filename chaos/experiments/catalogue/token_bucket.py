@@ -14,8 +14,8 @@ from chaos.experiments.measurements.availability import TAIL_S, outage_s, percen
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import AROUND_S, NODES, ClientPlan, TrialPlan, in_each
 from chaos.experiments.trial.run_plan import traffics_of
-from chaos.faults.links import PAST, CutKind, between
-from chaos.faults.plans import Cut, FaultPlan, Killed
+from chaos.faults.fault import Fault
+from chaos.faults.links import PAST, CutKind
 from chaos.workloads.commands import NumberCommands
 from chaos.workloads.redis_clients import REDIS
 
@@ -101,11 +101,12 @@ class TokenBucketCalls(Experiment):
         async with stage.load(*traffics_of(plan)):
             await stage.last(plan.calm_s, "all is well")
             [(first, second, _)] = [one.primaries for one in stage.placements.values()]
-            fault: FaultPlan = Killed(nodes=(first,))
-            if plan.cut:
-                ways, kind = between(first, second), CutKind(plan.cut)
-                fault = Cut(ways=ways, kind=kind, said=f"{first} | {second} only")
-            async with stage.broken(fault) as said:
-                await stage.noticed()
+            fault = (
+                Fault.of("cut", first, second, how=plan.cut)
+                if plan.cut
+                else Fault.of("kill", first)
+            )
+            async with stage.inject(fault) as said:
+                await stage.wait_until_noticed()
                 await stage.last(CUT_S if plan.cut else KILLED_S, said)
             await stage.last(plan.after_s, "all is mended")

@@ -16,8 +16,9 @@ from chaos.experiments.measurements.availability import TAIL_S, failures, percen
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
 from chaos.experiments.trial.run_plan import play
-from chaos.faults.links import Link, Stream, Toxic, all_links, limit_data, reset_peer, slicer
-from chaos.faults.plans import Disturbed, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.links import Link, Stream, all_links
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.clients.lab_client import NEVER_RETURNED
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.registers import Registers
@@ -46,6 +47,13 @@ CLOSED: Final = "nodes close torn connections"
 
 _BYTES: Final = (1, 10, 60, 200, 600, 2000, 6000)
 """What a connection carries before it ends: part of a frame's head, of a handshake, and so on."""
+
+_OPTIONS: Final[Mapping[str, tuple[str, Sequence[int]]]] = {
+    "tear": ("size_bytes", _BYTES),
+    "slice": ("size_bytes", range(3, 31)),
+    "reset-links": ("delay_ms", range(101)),
+}
+"""The kinds of fault, each with the option that is drawn, and its values."""
 
 
 @each_trial
@@ -104,8 +112,9 @@ class TornStreams(Experiment):
                 *in_each((STRICT,), Deletes, 10, keys=10),
             ),
             faults=[
-                Scheduled(fault=turn, at_s=number * (TURN_S + _CHANGE_S), lasts_s=TURN_S)
+                ScheduledFault(fault, at_s=number * (TURN_S + _CHANGE_S), lasts_s=TURN_S)
                 for number, turn in enumerate(turns(Random(seed), among, links - among))
+                for fault in turn
             ],
             calm_s=3,
             after_s=AFTERWARDS_S,
@@ -118,40 +127,22 @@ class TornStreams(Experiment):
         await _count_files(stage, AFTERWARDS)
 
 
-Turn = Disturbed
-
-
-def turns(rng: Random, among: Collection[Link], of_clients: Collection[Link]) -> Iterator[Turn]:
+def turns(
+    rng: Random, among: Collection[Link], of_clients: Collection[Link]
+) -> Iterator[list[Fault]]:
     """Equally many turns of each kind, in random order; each hits half of both sets of links."""
-    kinds = [kind for _ in range(0, TURNS, len(_KINDS)) for kind in _KINDS][:TURNS]
+    kinds = [kind for _ in range(0, TURNS, len(_OPTIONS)) for kind in _OPTIONS][:TURNS]
     for kind in rng.sample(kinds, len(kinds)):
-        toxics: dict[Link, Sequence[Toxic]] = {}
-        words = []
-        for links, whose in ((among, "nodes'"), (of_clients, "clients'")):
+        faults = []
+        for links in (among, of_clients):
             streams = rng.choice(((Stream.UPSTREAM,), (Stream.DOWNSTREAM,), tuple(Stream)))
-            drawn, what = _drawn(rng, kind, streams)
+            name, values = _OPTIONS[kind]
+            option = {name: rng.choice(values)}
             chosen = rng.sample(sorted(links), len(links) // 2)
-            toxics |= dict.fromkeys(chosen, drawn)
-            which = " and ".join(stream.value for stream in streams)
-            words.append(f"{len(chosen)} of {whose} links {what} {which}")
-        yield Turn(
-            kind="reset" if kind == "reset" else "torn", toxics=toxics, said=", ".join(words)
-        )
-
-
-_KINDS: Final = ("torn", "sliced", "reset")
-
-
-def _drawn(rng: Random, kind: str, streams: Sequence[Stream]) -> tuple[tuple[Toxic, ...], str]:
-    if kind == "torn":
-        most = rng.choice(_BYTES)
-        return tuple(limit_data(stream, most) for stream in streams), f"torn after {most} bytes"
-    if kind == "sliced":
-        each = rng.randint(3, 30)
-        sliced = tuple(slicer(stream, each, each // 2, 300) for stream in streams)
-        return sliced, f"in slices of {each} bytes"
-    after_ms = rng.randint(0, 100)
-    return tuple(reset_peer(s, after_ms) for s in streams), f"reset after {after_ms} ms"
+            faults += [
+                Fault.on_stream(kind, link, one, **option) for link in chosen for one in streams
+            ]
+        yield faults
 
 
 def _after(trial: Trial) -> list[Operation]:
@@ -208,7 +199,7 @@ def _recovers(trial: Trial) -> RuleOutcome:
 
 async def _count_files(stage: TrialContext, label: str) -> None:
     """How many files each node has open, but for its clients' connections, which come and go."""
-    figures = await stage.lab.observer.figures(stage.plan.nodes)
+    figures = await stage.observer.figures(stage.plan.nodes)
     for node, seen in figures.items():
         if (files := open_files(int(seen["os_pid"]))) is not None:
             stage.figures[label + node] = files - seen["http_connections"]

@@ -12,12 +12,13 @@ from chaos.checkers.support.messages import Breach, counted, ruled, told
 from chaos.checkers.support.missed_writes import acknowledged, by_object
 from chaos.checkers.support.spans import core
 from chaos.clusters.host.waiting import until
-from chaos.experiments.catalogue.half_split import HALVES, SIDES, SPLIT
+from chaos.experiments.catalogue.half_split import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.additions import NOTHING_LOST, left, nothing_lost
 from chaos.experiments.measurements.availability import suspicions
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
+from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind, preferred
 from chaos.report.words import percent
 from chaos.workloads.scripted_set_adds import Turns
@@ -128,14 +129,14 @@ class WrongClock(Experiment):
         torn = [Turns(LAST, keys=KEYS), Turns(SIBLINGS, keys=KEYS)]
         await stage.prepare(seen, *torn)
         shares = {each: _dealt(stage, each) for each in (seen, *torn)}
-        async with stage.clock_off(WRONG, OFF_S):
-            await stage.noticed()
+        async with stage.inject(Fault.of("clock", WRONG, offset_s=OFF_S)):
+            await stage.wait_until_noticed()
             all_keys = {each: {FAR: each.keys} for each in (seen, *torn)}
             await _round(stage, "all is connected", all_keys)
             own = (*shares[seen].slow_last, *shares[seen].slow_first)
             await _round(stage, f"{WRONG} replaces what it has seen", {seen: {SLOW: own}})
-            async with stage.cut(HALVES, CutKind(stage.plan.cut), SPLIT):
-                await stage.noticed()
+            async with stage.inject(split_in_halves(stage.plan.cut)):
+                await stage.wait_until_noticed()
                 for number in range(GROUPS):
                     group = {each: shares[each].group(number) for each in torn}
                     first = {each: keys.first for each, keys in group.items()}

@@ -20,7 +20,8 @@ from chaos.experiments.runner import files, real_run
 from chaos.experiments.runner.judging import judge, notes, spoiled
 from chaos.experiments.runner.progress import Bar
 from chaos.experiments.runner.real_run import RunRequest
-from chaos.experiments.trial.deployments.startup import STORES, Wiring
+from chaos.experiments.trial.deployments.deployment import Wiring
+from chaos.experiments.trial.deployments.startup import DEPLOYMENTS
 from chaos.faults.links import all_links
 from chaos.report import terminal
 from chaos.report.build import build, export
@@ -118,7 +119,7 @@ def _conclude(
 def _require_possible(order: RunRequest) -> None:
     """Refuse a store that cannot run, and to leave links out of a mesh that has no such links."""
     for plan in order.plans():
-        STORES[plan.store].require(order.wiring)
+        DEPLOYMENTS[plan.store].require(order.wiring)
         unknown = order.wiring.bypassed - all_links(plan.nodes, [one.name for one in plan.clients])
         if unknown:
             listed = ", ".join(map(str, sorted(unknown)))

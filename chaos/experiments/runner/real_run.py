@@ -34,11 +34,13 @@ from chaos.errors import ClusterError, LabError, NodeLost
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.trial import self_checks
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.deployments import startup as lab
+from chaos.experiments.trial.deployments.deployment import Deployment, Wiring
+from chaos.experiments.trial.deployments.dynamo_nodes import CLUSTER, NODE
+from chaos.experiments.trial.deployments.startup import DEPLOYMENTS, run_deployment
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.experiments.trial.sampling import Sampler
+from chaos.faults.links import Link
 from chaos.workloads.clients.lab_client import History, LabClient
-from dynamo.core.ids import NodeId
 from dynamo.local.cluster_directory import remove_secrets
 from dynamo.version import VERSION
 
@@ -50,7 +52,7 @@ _PROBLEMS_MAX: Final = 20
 
 _T = TypeVar("_T")
 
-Opened = tuple[lab.Lab, tuple[Probe, ...]]
+Opened = tuple[Deployment, tuple[Probe, ...]]
 """A running store, and the results of the probes that check that fault injection works."""
 
 StoreOpener = Callable[[TrialPlan, Path, Callable[[], float]], AbstractAsyncContextManager[Opened]]
@@ -84,7 +86,7 @@ class RunRequest:
     cuts: tuple[str, ...]
     command: str
     directory: Path
-    wiring: lab.Wiring
+    wiring: Wiring
 
     def plans(self) -> tuple[TrialPlan, ...]:
         return self.experiment.trials(self.cuts, self.seed)
@@ -138,11 +140,11 @@ def begin_run(order: RunRequest, versions: Mapping[str, str], *, simulated: bool
 
 @asynccontextmanager
 async def _opened(
-    api: Api, wiring: lab.Wiring, plan: TrialPlan, directory: Path, clock_s: Callable[[], float]
+    api: Api, wiring: Wiring, plan: TrialPlan, directory: Path, clock_s: Callable[[], float]
 ) -> AsyncIterator[Opened]:
     async with (
         _beside(prove(api)) as probing,
-        lab.opened(plan, directory, api=api, clock_s=clock_s, wiring=wiring) as store,
+        run_deployment(DEPLOYMENTS[plan.store](plan, directory, clock_s, api, wiring)) as store,
     ):
         yield store, await probing
 
@@ -161,11 +163,11 @@ async def perform_trial(
     directory.parent.mkdir(parents=True, exist_ok=True)
     progress.say("starting the nodes")
     async with AsyncExitStack() as stack:
-        opened, probes = await stack.enter_async_context(opener(plan, directory, clock_s))
+        deployment, probes = await stack.enter_async_context(opener(plan, directory, clock_s))
         progress.say("cutting all links, to see that nothing leaks")
-        heartbeat_s = float(cast("float", {**lab.NODE, **plan.node}["heartbeat_interval_s"]))
-        if opened.nodes and not plan.direct:
-            probes = (*probes, await self_checks.leak_test(opened, heartbeat_s))
+        heartbeat_s = float(cast("float", {**NODE, **plan.node}["heartbeat_interval_s"]))
+        if deployment.nodes and not plan.direct:
+            probes = (*probes, await self_checks.probe_for_leaks(deployment, heartbeat_s))
         history = History(clock_s)
         scheme = "https" if order.wiring.secure else "http"
         clients = {
@@ -173,19 +175,22 @@ async def perform_trial(
                 LabClient(
                     one.name,
                     one.side,
-                    {node: opened.mesh.url(one.name, NodeId(node), scheme) for node in one.nodes},
+                    {
+                        node: f"{scheme}://{deployment.address_of(Link(one.name, node))}"
+                        for node in one.nodes
+                    },
                     history,
                     timeout_s=REQUEST_S,
-                    login=opened.login,
-                    redis=opened.redis_servers(one),
+                    login=deployment.login,
+                    redis=deployment.redis_servers(one),
                 )
             )
             for one in plan.clients
         }
-        sampler = Sampler(opened, clock_s)
+        sampler = Sampler(deployment, clock_s)
         stage = TrialContext(
             plan,
-            opened,
+            deployment,
             sampler=sampler,
             history=history,
             clients=clients,
@@ -225,7 +230,7 @@ async def perform_trial(
             problems=(*died, *_problems(directory, stage.expected_errors)),
             hints=sampler.hints(),
             settings=_settings(plan),
-            figures=stage.figures,
+            figures={**stage.figures, **stage.cluster.counts},
         ),
         operations=history.operations(),
         samples=tuple(sampler.samples),
@@ -238,7 +243,7 @@ async def perform_trial(
 
 def _settings(plan: TrialPlan) -> dict[str, object]:
     """The nodes' settings, without the bucket types."""
-    usual = {} if plan.store is StoreKind.REDIS else {**lab.CLUSTER, **lab.NODE}
+    usual = {} if plan.store is StoreKind.REDIS else {**CLUSTER, **NODE}
     told = {**usual, **plan.cluster, **plan.node, **plan.own}
     return {name: value for name, value in told.items() if name != "bucket_types"}
 
@@ -264,31 +269,30 @@ async def _performed(experiment: Experiment, stage: TrialContext, probes: Sequen
     Raises:
         LabError: the trial failed for another reason.
     """
-    nodes = stage.lab.nodes
+    state_of = stage.cluster.state_of
     try:
         await experiment.perform(stage)
     except LabError as error:
-        is_lost = any(node.state in ("died", "starting") for node in nodes.values())
+        is_lost = any(state_of(node) in ("died", "starting") for node in stage.deployment.nodes)
         if not (is_lost or isinstance(error, NodeLost)) and all(probe.passed for probe in probes):
             raise
         stage.say(f"cut short: {error}")
         return str(error)
     for name in stage.members:
-        if nodes[name].state not in ("serving", "died"):
-            raise ClusterError(
-                f"{name} is {nodes[name].state} at the end, though nobody left it so"
-            )
+        if state_of(name) not in ("serving", "died"):
+            raise ClusterError(f"{name} is {state_of(name)} at the end, though nobody left it so")
     return ""
 
 
 async def _died(stage: TrialContext) -> list[str]:
     """The nodes that exited by themselves. They are restarted, so that their data can be read."""
-    died = [logs.exit_of(node) for node in stage.lab.processes.values() if node.state == "died"]
+    cluster = stage.cluster
+    died = {n: cluster.describe_exit(n) for n in cluster.nodes if cluster.state_of(n) == "died"}
     if died:
-        stage.say("; ".join(died))
+        stage.say("; ".join(died.values()))
         with suppress(ClusterError):  # then what they hold is not known, and that is said
-            await stage.revive()
-    return died
+            await cluster.apply(also=died)
+    return list(died.values())
 
 
 async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:

@@ -11,8 +11,9 @@ from chaos.clusters.host.packages import has_redis
 from chaos.errors import SettingError
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner.real_run import Opened, Progress, RunRequest, begin_run, perform_trial
-from chaos.experiments.trial.deployments import simulated
 from chaos.experiments.trial.deployments.deployment import Wiring
+from chaos.experiments.trial.deployments.simulated import SimulatedNodes, find_missing_feature
+from chaos.experiments.trial.deployments.startup import run_deployment
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.simulation.loop import simulate
 from dynamo.process.installation import command_for_extra
@@ -28,10 +29,8 @@ def require_simulable(order: RunRequest) -> None:
     if not has_redis() and any(mode.conflicts is Conflicts.REDIS for mode in modes):
         raise SettingError(f"Redis clients need redis-py: {command_for_extra('chaos')}")
     has_script = type(order.experiment).perform is not Experiment.perform
-    lacking = (
-        "real nodes for its script" if has_script and not order.experiment.is_simulable else ""
-    )
-    if lacking := next(filter(None, [lacking, *map(simulated.lacking, order.plans())]), ""):
+    lacking = "real nodes for its script" if has_script else ""
+    if lacking := next(filter(None, [lacking, *map(find_missing_feature, order.plans())]), ""):
         raise SettingError(
             f"{order.experiment.name} cannot be simulated, because it needs {lacking};"
             " run it without --simulated"
@@ -57,5 +56,5 @@ def run(order: RunRequest, progress: Progress) -> Recording:
 async def _opened(
     seed: int, plan: TrialPlan, directory: Path, clock_s: Callable[[], float]
 ) -> AsyncIterator[Opened]:
-    async with simulated.opened(plan, directory, seed=seed, clock_s=clock_s) as store:
+    async with run_deployment(SimulatedNodes(plan, directory, clock_s, seed)) as store:
         yield store, ()

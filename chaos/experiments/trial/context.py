@@ -2,12 +2,12 @@
 
     async with stage.load(*traffics):
         await stage.last(3, "all is well")
-        async with stage.cut(split(sides), CutKind.DROP):
-            await stage.noticed()
+        async with stage.inject(Fault.parse("split n1,n2")):
+            await stage.wait_until_noticed()
             await stage.last(8, "the two halves do not hear each other")
         await stage.last(3, "healed")
 
-What can be broken, and how, is in `breaking.py`.
+Faults and changes of the members are in `nemesis.py`.
 """
 
 import asyncio
@@ -30,19 +30,18 @@ from chaos.checkers.recordings.recording import (
 from chaos.clusters.host.waiting import until
 from chaos.clusters.observer import ObjectKey
 from chaos.errors import ClusterError
-from chaos.experiments.trial.deployments.startup import Lab
+from chaos.experiments.trial.deployments.deployment import Deployment
 from chaos.experiments.trial.load import Load, Stream
 from chaos.experiments.trial.nemesis import Nemesis
 from chaos.experiments.trial.plan import TrialPlan
-from chaos.experiments.trial.sampling import WATCHED_KEYS_FRUGAL, WATCHED_MAX, Sampler
+from chaos.experiments.trial.sampling import WATCHED_KEYS_LIGHT, WATCHED_MAX, Sampler
 from chaos.workloads.clients.lab_client import History, LabClient
 from chaos.workloads.workload import Workload
 from dynamo.client.buckets import BucketClient
-from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 
 NOTICED_S_MAX: Final = 15.0
-"""The longest wait for all nodes to notice a fault. Two seconds is usual."""
+"""The longest wait for all nodes to learn of a change. Two seconds is usual."""
 
 _ACT_S: Final = 0.5
 """Time from noticing a fault until all requests are routed around it."""
@@ -82,7 +81,7 @@ class TrialContext(Nemesis):
     def __init__(
         self,
         plan: TrialPlan,
-        lab: Lab,
+        deployment: Deployment,
         *,
         sampler: Sampler,
         history: History,
@@ -91,7 +90,7 @@ class TrialContext(Nemesis):
         clock_s: Callable[[], float],
         say: Say,
     ) -> None:
-        super().__init__(lab, tuple(lab.nodes), sampler, clock_s, history)
+        super().__init__(deployment, sampler, clock_s, history)
         self.plan = plan
         self.clients = clients
         self.rng = rng
@@ -118,7 +117,7 @@ class TrialContext(Nemesis):
         await self._locate(list(modes))
         self._modes |= modes
         known = list(self.placements)
-        watched = WATCHED_KEYS_FRUGAL if self.plan.frugal else WATCHED_MAX
+        watched = WATCHED_KEYS_LIGHT if self.plan.light_sampling else WATCHED_MAX
         self._watch(self.rng.sample(known, min(watched, len(known))))
 
     async def set_database(self, database: str, properties: Mapping[str, str | int]) -> None:
@@ -136,7 +135,7 @@ class TrialContext(Nemesis):
         setters = {nodes[0] for nodes in clusters or [self.plan.nodes]}
         for node in self.plan.nodes[: len(self.plan.nodes) - self.plan.newcomers]:
             try:
-                async with Client([self.lab.nodes[node].url], **self.lab.login) as client:
+                async with self.operator_client(node) as client:
                     bucket = client.bucket(database, bucket_type=Conflicts.REDIS.value)
                     if node in setters:
                         await bucket.set_properties(dict(properties))
@@ -148,7 +147,7 @@ class TrialContext(Nemesis):
     async def moved(self) -> None:
         """After a change of the members: wait until nothing moves, and locate all objects anew."""
         self.say("waiting until no partition moves")
-        if await self.lab.settles(self.plan.convergence_s_max):
+        if await self.deployment.wait_for_moves(self.plan.convergence_s_max):
             self.mark("moved")
             for node in self.plan.change.leave if self.plan.change else ():
                 self.members = tuple(member for member in self.members if member != node)
@@ -160,7 +159,7 @@ class TrialContext(Nemesis):
         self._sampler.watched = {place: self.placements[place].primaries for place in places}
 
     async def _locate(self, places: Sequence[ObjectKey]) -> None:
-        placements = await self.lab.observer.locate(places, *self.serving)
+        placements = await self.observer.locate(places, *self.serving)
         self.placements.update(zip(places, placements, strict=True))
 
     @asynccontextmanager
@@ -210,7 +209,7 @@ class TrialContext(Nemesis):
 
         Those without it are asked twice: a hint or a copy may have moved between two answers.
         """
-        from_s, observer, place = self.clock_s(), self.lab.observer, (mode.bucket_type, bucket, key)
+        from_s, observer, place = self.clock_s(), self.observer, (mode.bucket_type, bucket, key)
         found = await observer.holders(place, self.serving)
         lacking = [node for node, has in found.items() if not any(has)]
         if len(found) - len(lacking) < mode.n:
@@ -230,11 +229,13 @@ class TrialContext(Nemesis):
     async def dump(self) -> tuple[ReplicaState, ...]:
         """What every node that serves holds of every object now."""
         primaries = {place: where.primaries for place, where in self.placements.items()}
-        return await self.lab.observer.dump(self.serving, list(primaries), primaries)
+        return await self.observer.dump(self.serving, list(primaries), primaries)
 
     async def last_reads(self, timeout_s: float) -> tuple[Operation, ...]:
         """Every object as every node that serves shows it now."""
-        return await self.lab.read_all(self._modes, self.serving, History(self.clock_s), timeout_s)
+        return await self.deployment.read_all(
+            self._modes, self.serving, History(self.clock_s), timeout_s
+        )
 
     def converged_after_s(self) -> float | None:
         """Seconds from the end of the load and of all faults until the replicas were equal."""
@@ -245,28 +246,16 @@ class TrialContext(Nemesis):
 
     # ---- waits
 
-    async def noticed(self) -> None:
+    async def wait_until_noticed(self) -> None:
         """Wait until every node knows whom it reaches and whom not, and acts on it.
 
         Raises:
             ClusterError: they do not find out.
         """
         self.say("waiting until the nodes notice")
-        if not await until(self._all_know, within_s=NOTICED_S_MAX):
-            raise ClusterError(f"after {NOTICED_S_MAX:g} s the nodes do not know whom they reach")
+        await self.cluster.wait_until_noticed()
         await asyncio.sleep(_ACT_S)
         self.mark("settled")
-
-    async def _all_know(self) -> bool:
-        apart = self._log.apart
-        for node in self.serving:
-            reached = {other for other in self.members if (node, other) not in apart}
-            try:
-                if await self.lab.observer.up(node) != reached:
-                    return False
-            except DynamoError:
-                return False
-        return True
 
     async def converge(self) -> None:
         """Wait, without load, until all replicas are equal and no hint or orphan is left."""
@@ -274,7 +263,7 @@ class TrialContext(Nemesis):
         self.say("waiting until all replicas are equal")
 
         async def equal() -> bool:
-            return await self.lab.has_converged(self.members)
+            return await self.deployment.has_converged(self.members)
 
         if await until(equal, within_s=self.plan.convergence_s_max):
             self.mark("converged")

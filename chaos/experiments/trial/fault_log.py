@@ -1,13 +1,10 @@
-"""Records when each fault began and ended, and which nodes it separates. Pure."""
+"""Records when each fault began and ended. Pure."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, TrialEvent
-
-Pair = tuple[str, str]
-"""Two nodes, of which the first does not reach the second."""
 
 
 class FaultLog:
@@ -22,7 +19,7 @@ class FaultLog:
     def __init__(self) -> None:
         self.faults: list[RecordedFault] = []
         self.marks: list[TrialEvent] = []
-        self._lasting: dict[int, frozenset[Pair]] = {}
+        self._lasting: set[int] = set()
 
     def mark(self, name: str, at_s: float) -> None:
         """Give a moment a name."""
@@ -33,29 +30,21 @@ class FaultLog:
         kind: str,
         said: str,
         targets: Sequence[str],
-        edge: TimeBounds,
-        *,
-        apart: Collection[Pair] = (),
+        bounds: TimeBounds,
     ) -> int:
-        """Record the beginning of a `RecordedFault`, and return its number for `end`.
-
-        `apart` are the pairs of nodes that it separates.
-        """
+        """Record the beginning of a `RecordedFault`, and return its number for `end`."""
         if not self._lasting:
-            self.mark("broken", edge.until_s)
+            self.mark("broken", bounds.until_s)
         number = len(self.faults)
-        self.faults.append(RecordedFault(kind=kind, said=said, targets=tuple(targets), began=edge))
-        self._lasting[number] = frozenset(apart)
+        self.faults.append(
+            RecordedFault(kind=kind, said=said, targets=tuple(targets), began=bounds)
+        )
+        self._lasting.add(number)
         return number
 
-    def end(self, number: int, edge: TimeBounds) -> None:
-        """Record the end of a fault. Pairs that another fault separates stay apart."""
-        del self._lasting[number]
-        self.faults[number] = msgspec.structs.replace(self.faults[number], ended=edge)
+    def end(self, number: int, bounds: TimeBounds) -> None:
+        """Record the end of a fault."""
+        self._lasting.remove(number)
+        self.faults[number] = msgspec.structs.replace(self.faults[number], ended=bounds)
         if not self._lasting:
-            self.mark("healed", edge.until_s)
-
-    @property
-    def apart(self) -> frozenset[Pair]:
-        """The pairs of nodes that the current faults separate."""
-        return frozenset[Pair]().union(*self._lasting.values())
+            self.mark("healed", bounds.until_s)

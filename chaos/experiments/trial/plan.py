@@ -7,7 +7,8 @@ from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import StoreKind
-from chaos.faults.plans import Cut, Scheduled
+from chaos.faults.kinds import Scope
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.workload import Workload
 
 NODES: Final = ("n1", "n2", "n3", "n4", "n5")
@@ -107,6 +108,7 @@ class TrialPlan:
         own: further settings for single nodes, by node name.
         load: what clients do.
         faults: what is broken, and when.
+        load_pauses_s: when no request is sent: the start, as for a fault, and the duration.
         change: a membership change, requested when the first fault's duration starts. Its new nodes
             are the last of `nodes`; they run from the start, and wait to join.
         calm_s: how long the load lasts before the first fault.
@@ -115,10 +117,8 @@ class TrialPlan:
         direct: nodes and clients reach each other directly, without the proxies.
         redis_only: the clients' proxies lead to the Redis ports. Otherwise they lead to the HTTP
             ports, and Redis clients connect directly.
-        power_may_fail: track which disk writes the nodes have synced, so that a power cut can be
-            simulated; Linux only.
-        frugal: send few monitoring requests: compare the replicas of few keys in each sample, and
-            make each key's final read through only one node.
+        light_sampling: compare the replicas of few keys in each sample, and make each
+            key's final read through only one node.
         parameters: further values that the experiment or the store under test reads.
     """
 
@@ -135,20 +135,20 @@ class TrialPlan:
     cluster: Mapping[str, object] = field(default_factory=dict)
     own: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
     load: Sequence[LoadSpec] = ()
-    faults: Sequence[Scheduled] = ()
+    faults: Sequence[ScheduledFault] = ()
+    load_pauses_s: Sequence[tuple[float, float]] = ()
     change: MembershipChange | None = None
     calm_s: float = CALM_S
     after_s: float = AFTER_S
     convergence_s_max: float = CONVERGENCE_S_MAX
     direct: bool = False
     redis_only: bool = False
-    power_may_fail: bool = False
-    frugal: bool = False
+    light_sampling: bool = False
     parameters: Mapping[str, object] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        kinds = {str(each.fault.kind) for each in self.faults if isinstance(each.fault, Cut)}
-        ends_s = [each.until_s + NOTICED_S * each.once_known for each in self.faults]
+        kinds = {str(one.fault.cut_kind) for one in self.faults if one.fault.scope is Scope.CUT}
+        ends_s = [each.until_s + NOTICED_S * each.after_detection for each in self.faults]
         follows = {
             "modes": tuple(dict.fromkeys(flow.mode for flow in self.load)),
             "clients": crew(self.sides or {"all": self.nodes}),

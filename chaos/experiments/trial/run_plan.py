@@ -2,16 +2,18 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Container, Sequence
-from contextlib import nullcontext
+from contextlib import AsyncExitStack
+from itertools import groupby
 from typing import Final
 
 from chaos.clusters.proxies.toxiproxy.api import task_group
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import TrialPlan
-from chaos.faults.plans import Cut, Disturbed, FaultPlan, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.write_once import Once
 
-Then = Callable[[FaultPlan], Awaitable[None]]
+Then = Callable[[Fault], Awaitable[None]]
 
 _COUNT_INTERVAL_S: Final = 0.5
 _NEWEST: Final = slice(-8, None)
@@ -19,7 +21,7 @@ _OLDEST: Final = slice(24)
 """Of the keys that are written once, these are followed through a move."""
 
 
-async def _nothing(_: FaultPlan) -> None:
+async def _nothing(_: Fault) -> None:
     """Nothing is done."""
 
 
@@ -44,11 +46,8 @@ async def play(stage: TrialContext, *, then: Then = _nothing) -> None:
         if plan.change is not None:
             await _count(stage, once, _OLDEST)
             if plan.change.is_first:
-                await stage.change(plan.change)
-        begun_s, in_turn = stage.clock_s(), asyncio.Lock()
-        async with task_group() as group:
-            for each in plan.faults:
-                group.create_task(_break(stage, each, begun_s, in_turn, then))
+                await stage.change_members(plan.change)
+        await _run_schedule(stage, then)
         if plan.change is not None:
             await stage.moved()
             await _count(stage, once, _OLDEST)
@@ -75,17 +74,58 @@ async def _count(
         await asyncio.gather(*(stage.count_copies(each.mode, each.bucket, key) for key in keys))
 
 
-async def _break(
-    stage: TrialContext, each: Scheduled, begun_s: float, in_turn: asyncio.Lock, then: Then
+async def _run_schedule(stage: TrialContext, then: Then) -> None:
+    """Inject each fault at its time, and end it.
+
+    A node may take longer to start than was planned. So a fault of nodes waits for those that were
+    planned to end before it.
+    """
+
+    def times(each: ScheduledFault) -> tuple[float, float]:
+        return each.at_s, each.lasts_s
+
+    of_nodes: dict[asyncio.Task[None], float] = {}
+    async with task_group() as group:
+        for at_s, lasts_s in stage.plan.load_pauses_s:
+            group.create_task(_pause_load(stage, at_s, lasts_s))
+        for (at_s, lasts_s), together in groupby(sorted(stage.plan.faults, key=times), times):
+            step = list(together)
+            is_of_links = all(each.fault.is_of_links for each in step)
+            earlier = [] if is_of_links else [one for one in of_nodes if of_nodes[one] <= at_s]
+            task = group.create_task(_run_step(stage, step, earlier, then))
+            if not is_of_links:
+                of_nodes[task] = at_s + lasts_s
+
+
+async def _pause_load(stage: TrialContext, at_s: float, lasts_s: float) -> None:
+    await asyncio.sleep(at_s)
+    with stage.pause_load():
+        await stage.last(lasts_s, "the load pauses")
+
+
+async def _run_step(
+    stage: TrialContext,
+    step: Sequence[ScheduledFault],
+    earlier: Sequence[asyncio.Task[None]],
+    then: Then,
 ) -> None:
-    """Break something at its time, and mend it."""
-    await asyncio.sleep(max(0.0, begun_s + each.at_s - stage.clock_s()))
-    is_of_links, change = isinstance(each.fault, Cut | Disturbed), stage.plan.change
-    # A node may take longer to start than was planned for; the next fault of one waits for it.
-    async with nullcontext() if is_of_links else in_turn, stage.broken(each.fault) as said:
-        await then(each.fault)
-        if each.once_known:
-            await stage.noticed()
-        if change is not None and not change.is_first and each is stage.plan.faults[0]:
-            await stage.change(change)
-        await stage.last(each.lasts_s, said)
+    """Inject faults that begin and end together."""
+    first, faults, change = step[0], [each.fault for each in step], stage.plan.change
+    await asyncio.sleep(first.at_s)
+    if earlier:
+        await asyncio.wait(earlier)
+    async with AsyncExitStack() as stack:
+        if first.is_permanent:
+            await stage.inject_for_good(*faults)
+            description = first.fault.sentence
+        else:
+            description = await stack.enter_async_context(
+                stage.inject(*faults, trigger=first.trigger)
+            )
+        for fault in faults:
+            await then(fault)
+        if first.after_detection:
+            await stage.wait_until_noticed()
+        if change is not None and not change.is_first and stage.plan.faults[0] in step:
+            await stage.change_members(change)
+        await stage.last(first.lasts_s, description)

@@ -9,15 +9,14 @@ from typing import Final
 from chaos.checkers.recordings.recording import Sample
 from chaos.clusters.observer import ObjectKey
 from chaos.clusters.proxies.toxiproxy.api import task_group
-from chaos.errors import MeshError
-from chaos.experiments.trial.deployments.startup import Lab
+from chaos.experiments.trial.deployments.deployment import Deployment
 
 INTERVAL_S: Final = 0.5
 
 WATCHED_MAX: Final = 20
 """Objects whose replicas are compared in each sample. More would add noticeable load."""
 
-WATCHED_KEYS_FRUGAL: Final = 4
+WATCHED_KEYS_LIGHT: Final = 4
 
 _HINT_COUNTERS: Final = ("stored", "delivered", "superseded", "expired")
 
@@ -33,10 +32,10 @@ class Sampler:
         watched: objects to compare, and their primaries.
     """
 
-    def __init__(self, lab: Lab, clock_s: Callable[[], float]) -> None:
+    def __init__(self, deployment: Deployment, clock_s: Callable[[], float]) -> None:
         self.samples: list[Sample] = []
         self.watched: Mapping[ObjectKey, Sequence[str]] = {}
-        self._lab = lab
+        self._deployment = deployment
         self._clock_s = clock_s
         self._disks = Counter[str]()
         self._ledgers: dict[tuple[str, int], dict[str, float]] = {}
@@ -57,16 +56,19 @@ class Sampler:
 
     async def look(self) -> None:
         """Take one sample."""
-        serving = [name for name, node in self._lab.nodes.items() if node.state == "serving"]
+        cluster = self._deployment.cluster
+        serving = [node for node in self._deployment.nodes if cluster.state_of(node) == "serving"]
         figures, divergent, link_bytes = await asyncio.gather(
-            self._lab.observer.figures(serving), self._divergent(serving), self._link_bytes()
+            self._deployment.observer.figures(serving),
+            self._divergent(serving),
+            self._deployment.count_link_bytes(),
         )
         for node, seen in figures.items():
             self._ledgers[node, self._disks[node]] = seen
         sample = Sample(
             at_s=self._clock_s(),
             nodes={node: _telling(seen) for node, seen in figures.items()},
-            states={name: str(node.state) for name, node in self._lab.processes.items()},
+            states={node: str(cluster.state_of(node)) for node in cluster.nodes},
             watched=len(self.watched),
             divergent=divergent,
             link_bytes=link_bytes,
@@ -98,13 +100,7 @@ class Sampler:
             place: [primary for primary in primaries if primary in serving]
             for place, primaries in self.watched.items()
         }
-        return await self._lab.observer.divergent(self.watched, asked)
-
-    async def _link_bytes(self) -> Mapping[str, int]:
-        try:
-            return await self._lab.mesh.link_bytes()
-        except MeshError:
-            return {}  # a sample without them is better than none
+        return await self._deployment.observer.divergent(self.watched, asked)
 
 
 def _telling(figures: Mapping[str, float]) -> dict[str, float]:

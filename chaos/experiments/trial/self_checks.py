@@ -6,15 +6,11 @@ node may then hear from another.
 
 import asyncio
 from typing import Final
-from urllib.parse import urlsplit
 
-from chaos.checkers.recordings.recording import Probe, region_of
-from chaos.clusters.host.waiting import until
-from chaos.errors import ClusterError
-from chaos.experiments.trial.deployments.startup import Lab
-from chaos.faults.links import CutKind, Direction, Link, split
-from dynamo.core.ids import NodeId
-from dynamo.errors import DynamoError
+from chaos.checkers.recordings.recording import Probe
+from chaos.experiments.trial.deployments.deployment import Deployment
+from chaos.faults.fault import Fault
+from chaos.faults.links import CutKind, Link, all_links
 
 _SILENT_S: Final = 0.3
 """Time for bytes that were in flight at the cut to arrive."""
@@ -22,11 +18,10 @@ _SILENT_S: Final = 0.3
 _HEARTBEATS: Final = 3
 _TRIES: Final = 3
 _CONNECT_S_MAX: Final = 2.0
-_ACQUAINTED_S_MAX: Final = 15.0
 _HEARD: Final = "requests_from_peers_total"
 
 
-async def leak_test(lab: Lab, heartbeat_interval_s: float) -> Probe:
+async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -> Probe:
     """With all links cut, no node hears another for some heartbeats, and no client reaches a node.
 
     The links are healed afterwards. On a busy machine a node may read old bytes late, so a failed
@@ -35,19 +30,20 @@ async def leak_test(lab: Lab, heartbeat_interval_s: float) -> Probe:
     Raises:
         ClusterError: the nodes do not find each other again.
     """
-    clients = sorted(lab.mesh.client_links)
-    ways = split([[node] for node in lab.nodes]) | {Direction(*link) for link in clients}
-    await lab.mesh.cut("leak test", ways, CutKind.REFUSE)
+    cluster = deployment.cluster
+    clients = sorted(all_links(cluster.nodes, cluster.clients) - all_links(cluster.nodes))
+    sides = [*cluster.nodes, *[cluster.clients] * bool(clients)]
+    await cluster.inject(Fault.of("split", *sides, how=CutKind.REFUSE), "leak test")
     try:
-        reached = await asyncio.gather(*(_leads_somewhere(lab, link) for link in clients))
+        reached = await asyncio.gather(*(_leads_somewhere(deployment, link) for link in clients))
         for _ in range(_TRIES):
             await asyncio.sleep(_SILENT_S)
-            leak = await _leak(lab, _HEARTBEATS * heartbeat_interval_s)
+            leak = await _leak(deployment, _HEARTBEATS * heartbeat_interval_s)
             if not leak:
                 break
     finally:
-        await lab.mesh.heal("leak test")
-    await acquainted(lab)
+        await cluster.heal("leak test")
+    await cluster.wait_until_noticed()
     past = [f"{link} led on" for link, is_open in zip(clients, reached, strict=True) if is_open]
     if past:
         leak = f"with all links cut, {', '.join(past)}: some link leads past the mesh"
@@ -58,12 +54,12 @@ async def leak_test(lab: Lab, heartbeat_interval_s: float) -> Probe:
     return Probe(name="leak test", passed=not leak, said=said)
 
 
-async def _leak(lab: Lab, during_s: float) -> str:
+async def _leak(deployment: Deployment, during_s: float) -> str:
     """Names the nodes that got requests during this time; "" if none did."""
-    nodes = list(lab.nodes)
-    before = await lab.observer.figures(nodes)
+    nodes = list(deployment.nodes)
+    before = await deployment.observer.figures(nodes)
     await asyncio.sleep(during_s)
-    after = await lab.observer.figures(nodes)
+    after = await deployment.observer.figures(nodes)
     if not before.keys() == after.keys() == set(nodes):
         return "a node did not answer while all links were cut"
     heard = {node: int(after[node][_HEARD] - before[node][_HEARD]) for node in nodes}
@@ -71,36 +67,12 @@ async def _leak(lab: Lab, during_s: float) -> str:
     return listed and f"with all links cut, {listed}: some link leads past the mesh"
 
 
-async def _leads_somewhere(lab: Lab, link: Link) -> bool:
+async def _leads_somewhere(deployment: Deployment, link: Link) -> bool:
     """Whether a client can connect."""
-    url = urlsplit(lab.mesh.url(link.source, NodeId(link.target)))
     try:
         async with asyncio.timeout(_CONNECT_S_MAX):
-            _, writer = await asyncio.open_connection(url.hostname, url.port)
+            _, writer = await asyncio.open_connection(*deployment.address_of(link))
     except (OSError, TimeoutError):
         return False
     writer.transport.abort()
     return True
-
-
-async def acquainted(lab: Lab) -> None:
-    """Wait until every node sees all others up.
-
-    Raises:
-        ClusterError: they do not, in time.
-    """
-
-    def members(node: str) -> set[str]:
-        return {other for other in lab.nodes if region_of(other) == region_of(node)}
-
-    async def all_do() -> bool:
-        try:
-            return all([await lab.observer.up(node) == members(node) for node in lab.nodes])
-        except DynamoError:
-            return False
-
-    if not await until(all_do, within_s=_ACQUAINTED_S_MAX):
-        raise ClusterError(
-            f"after {_ACQUAINTED_S_MAX:g} s the nodes of a healthy cluster do not all reach each"
-            " other"
-        )

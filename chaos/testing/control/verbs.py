@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from chaos.clusters.control import ClusterControl
-from chaos.faults.fault import FaultSpec
+from chaos.faults.fault import Fault
 
 
 async def run_verb(control: ClusterControl, words: Sequence[str], key: object = None) -> str:
@@ -25,4 +25,4 @@ async def run_verb(control: ClusterControl, words: Sequence[str], key: object = 
         case ["show"]:
             rows = [f"{name:<4}{node.url}  {node.state}" for name, node in control.nodes.items()]
             return "\n".join([*rows, await control.describe()])
-    return await control.make(FaultSpec.parse(" ".join(words)), key)
+    return await control.inject(Fault.parse(" ".join(words)), key)

@@ -11,43 +11,27 @@ from dataclasses import dataclass
 from typing import Final
 
 from chaos.errors import SettingError
-from chaos.faults.fault import FaultSpec
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import ScheduledFault
 from chaos.simulation.requests import SeenRequest
 
 SEEDS_PER_BASELINE: Final = 20
 """How many consecutive seeds use the same simulation seed. They differ only in their faults, and
 share the network's timing, the test's randomness, and one baseline run without faults."""
 
-FAULT_DURATIONS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 3.0, 5.0, 8.0, 15.0)
-
 _REPLAY_PATTERN: Final = re.compile(r"(\d{1,18}):([^#]*)(?:#([0-9a-f]+))?")
 _TIMED_FAULT_PATTERN: Final = re.compile(r"(.+) at (\d{1,9}) for (\d{1,9}(?:\.\d+)?)s")
 
 
 @dataclass(frozen=True, slots=True)
-class TimedFault:
-    """A fault with its start and duration. It ends at the latest when `under_faults` returns.
+class Case:
+    """The seed and the faults, which together determine one run of a test.
 
-    Attributes:
-        at: the fault begins when the request with this number is sent inside `under_faults`,
-            counted from 1. With 0, the fault begins before the first request, and `lasts_s` counts
-            from when the nodes have noticed the fault.
+    A fault ends at the latest when `under_faults` returns.
     """
 
-    spec: FaultSpec
-    at: int
-    lasts_s: float
-
-    def __str__(self) -> str:
-        return f"{self.spec} at {self.at} for {self.lasts_s:g}s"
-
-
-@dataclass(frozen=True, slots=True)
-class Case:
-    """The seed and the faults, which together determine one run of a test."""
-
     seed: int
-    faults: tuple[TimedFault, ...] = ()
+    faults: tuple[ScheduledFault, ...] = ()
 
     @property
     def world(self) -> int:
@@ -55,7 +39,8 @@ class Case:
         return self.seed // SEEDS_PER_BASELINE
 
     def __str__(self) -> str:
-        return f"{self.seed}: {'; '.join(map(str, self.faults))}".rstrip()
+        faults = (f"{one.fault} at {one.at_request} for {one.lasts_s:g}s" for one in self.faults)
+        return f"{self.seed}: {'; '.join(faults)}".rstrip()
 
 
 def parse_replay(text: str) -> tuple[Case, str]:
@@ -65,7 +50,9 @@ def parse_replay(text: str) -> tuple[Case, str]:
     found = [timed for part in parts if (timed := _TIMED_FAULT_PATTERN.fullmatch(part.strip()))]
     if whole is None or len(found) < len(parts):
         raise SettingError(f"{text!r:.80} is not a run such as '3: kill n1 at 2 for 5s'")
-    faults = (TimedFault(FaultSpec.parse(one[1]), int(one[2]), float(one[3])) for one in found)
+    faults = (
+        ScheduledFault(Fault.parse(one[1]), float(one[3]), at_request=int(one[2])) for one in found
+    )
     return Case(int(whole[1]), tuple(faults)), whole[3] or ""
 
 
@@ -73,7 +60,7 @@ def parse_replay(text: str) -> tuple[Case, str]:
 class FaultInterval:
     """The time during which a fault was active, whether the search or the test injected it."""
 
-    spec: FaultSpec
+    fault: Fault
     from_s: float
     until_s: float = math.inf
 
@@ -81,13 +68,13 @@ class FaultInterval:
         """Whether the request overlapped the fault in time, and needed an affected node or link."""
         if request.sent_s > self.until_s or (request.ended_s or math.inf) <= self.from_s:
             return False
-        if self.spec.verb == "lose-replies":
-            return request.node in self.spec.nodes
+        if self.fault.kind == "lose-replies":
+            return request.node in self.fault.nodes
         if not request.primaries and request.is_answered:
             return True  # its primaries are unknown, so it may have needed any node
         needed = {request.node, request.beside, *request.primaries}
-        touched = sum(not needed.isdisjoint(group) for group in self.spec.groups)
-        return touched >= min(len(self.spec.groups), 2)
+        touched = sum(not needed.isdisjoint(group) for group in self.fault.groups)
+        return touched >= min(len(self.fault.groups), 2)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,7 +83,7 @@ class Run:
 
     Attributes:
         requests: all requests of the test, in the order in which they were sent.
-        work: the requests that were sent inside `under_faults`; `TimedFault.at` counts these.
+        work: the requests that were sent inside `under_faults`; `at_request` counts these.
         work_intervals_s: for each call of `under_faults`, when its coroutines began and ended.
         recoveries: for each recovery from faults, when it ended and how many hints were delivered.
         error: what the test raised.

@@ -8,15 +8,16 @@ from contextlib import AbstractContextManager
 from typing import Any, NoReturn
 
 from chaos.errors import SettingError
-from chaos.faults.active import STOP_VERBS
-from chaos.faults.fault import VERBS, FaultSpec, parse_groups
-from chaos.faults.methods import FaultCalls
+from chaos.faults.fault import Fault, parse_groups
+from chaos.faults.kinds import Scope, kinds_in
+from chaos.faults.methods import FaultMethods
+from chaos.faults.schedule import ScheduledFault
 from chaos.simulation import front_ends
-from chaos.simulation.application import Application
+from chaos.simulation.application import CLIENT, Application
 from chaos.simulation.requests import RequestLog, SeenRequest
 from chaos.simulation.world import World
-from chaos.testing.search.cases import FaultInterval, TimedFault
-from chaos.testing.search.control import SimulatedFaultControl
+from chaos.testing.search.cases import FaultInterval
+from chaos.testing.search.timeline import FaultTimeline
 from dynamo.client.client import Client
 from dynamo.credentials import NO_LOGIN
 
@@ -24,10 +25,10 @@ from dynamo.credentials import NO_LOGIN
 class SimulatedFault:
     """An active fault. `await` waits until the nodes have noticed it; `async with` also ends it."""
 
-    def __init__(self, control: SimulatedFaultControl, spec: FaultSpec) -> None:
-        self._control = control
-        self._span = control.begin(spec)
-        self._noticed = asyncio.create_task(control.noticed())
+    def __init__(self, timeline: FaultTimeline, fault: Fault) -> None:
+        self._timeline = timeline
+        self._interval = timeline.begin(fault)
+        self._noticed = asyncio.create_task(timeline.wait_until_noticed())
 
     def __await__(self) -> Generator[Any, None, None]:
         return asyncio.shield(self._noticed).__await__()
@@ -36,11 +37,11 @@ class SimulatedFault:
         await self
 
     async def __aexit__(self, *_: object) -> None:
-        self._control.faults.undo(id(self._span))
-        await self._control.repaired()
+        self._timeline.cluster.faults.undo(id(self._interval))
+        await self._timeline.wait_for_handoff()
 
     def __enter__(self) -> NoReturn:
-        raise SettingError(f"write `async with dynamo_simulation.{self._span.spec.call}:`")
+        raise SettingError(f"write `async with dynamo_simulation.{self._interval.fault.call}:`")
 
     def __exit__(self, *_: object) -> None:
         """Never called, but `with` needs it to exist before `__enter__` can raise its error."""
@@ -55,11 +56,11 @@ class Injector:
     """
 
     def __init__(
-        self, control: SimulatedFaultControl, log: RequestLog, faults: Sequence[TimedFault]
+        self, timeline: FaultTimeline, log: RequestLog, faults: Sequence[ScheduledFault]
     ) -> None:
         self.work: list[SeenRequest] = []
         self.work_intervals_s: list[tuple[float, float]] = []
-        self._control, self._log = control, log
+        self._timeline, self._log = timeline, log
         self._pending_faults = list(faults)
         self._timers: list[asyncio.TimerHandle] = []
         self._changes: set[asyncio.Task[None]] = set()
@@ -73,15 +74,15 @@ class Injector:
         self._is_running = True
         try:
             if early := self._begin_due_faults():
-                await self._control.noticed()
+                await self._timeline.wait_until_noticed()
             results = await self._await_work(work, early)
-            await self._control.recovered()
+            await self._timeline.recover()
             return results
         finally:
             self._is_running = False
 
     async def _await_work(
-        self, work: Sequence[Awaitable[Any]], early: Sequence[tuple[TimedFault, FaultInterval]]
+        self, work: Sequence[Awaitable[Any]], early: Sequence[tuple[ScheduledFault, FaultInterval]]
     ) -> list[Any]:
         __tracebackhide__ = True
         began_s = self._log.now_s()
@@ -94,8 +95,8 @@ class Injector:
             return await asyncio.gather(*tasks) if tasks else [await work[0]]
         except BaseException:
             # End all faults, because the test may catch this error and continue.
-            self._control.faults.end(VERBS)
-            self._follow()
+            self._timeline.cluster.faults.end()
+            self._apply_soon()
             raise
         finally:
             self._log.on_sent = lambda request: None
@@ -109,28 +110,30 @@ class Injector:
         self.work.append(request)
         if begun := self._begin_due_faults():
             self._end_later(begun)
-            self._follow()
+            self._apply_soon()
 
-    def _begin_due_faults(self) -> list[tuple[TimedFault, FaultInterval]]:
-        due = [fault for fault in self._pending_faults if fault.at <= len(self.work)]
+    def _begin_due_faults(self) -> list[tuple[ScheduledFault, FaultInterval]]:
+        due = [fault for fault in self._pending_faults if fault.at_request <= len(self.work)]
         self._pending_faults = [fault for fault in self._pending_faults if fault not in due]
-        return [(fault, self._control.begin(fault.spec)) for fault in due]
+        return [(each, self._timeline.begin(each.fault)) for each in due]
 
-    def _end_later(self, begun: Sequence[tuple[TimedFault, FaultInterval]]) -> None:
+    def _end_later(self, begun: Sequence[tuple[ScheduledFault, FaultInterval]]) -> None:
         call_later = asyncio.get_running_loop().call_later
-        self._timers += [call_later(fault.lasts_s, self._end, span) for fault, span in begun]
+        self._timers += [
+            call_later(fault.lasts_s, self._end, interval) for fault, interval in begun
+        ]
 
-    def _end(self, span: FaultInterval) -> None:
-        self._control.faults.undo(id(span))
-        self._follow()
+    def _end(self, interval: FaultInterval) -> None:
+        self._timeline.cluster.faults.undo(id(interval))
+        self._apply_soon()
 
-    def _follow(self) -> None:
-        task = asyncio.create_task(self._control.follow())
+    def _apply_soon(self) -> None:
+        task = asyncio.create_task(self._timeline.apply())
         self._changes.add(task)
         task.add_done_callback(self._changes.discard)
 
 
-class SimulationFixture(FaultCalls[SimulatedFault]):
+class SimulationFixture(FaultMethods[SimulatedFault]):
     """The nodes n1, n2, ... on virtual time. A group of nodes is one string, such as "n1,n2".
 
     Several faults can be active at once. Await a fault method, or use it in `async with`, which
@@ -138,10 +141,10 @@ class SimulationFixture(FaultCalls[SimulatedFault]):
     """
 
     def __init__(
-        self, world: World, app: Application, control: SimulatedFaultControl, injector: Injector
+        self, world: World, app: Application, timeline: FaultTimeline, injector: Injector
     ) -> None:
         self.nodes: list[str] = list(world.names)
-        self._app, self._control, self._injector = app, control, injector
+        self._app, self._timeline, self._injector = app, timeline, injector
         self._calls: list[Coroutine[Any, Any, Any]] = []
 
     def __repr__(self) -> str:
@@ -202,26 +205,28 @@ class SimulationFixture(FaultCalls[SimulatedFault]):
             raise
         return results if len(work) > 1 else results[0]
 
-    def fault(self, words: FaultSpec | str) -> SimulatedFault:
+    def fault(self, words: Fault | str) -> SimulatedFault:
         """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
-        return SimulatedFault(self._control, FaultSpec.parse(str(words)))
+        return SimulatedFault(self._timeline, Fault.parse(str(words)))
 
     def heal(self, source: str = "", target: str = "") -> Awaitable[None]:
         """End the faults between `source` and `target`, all faults of `source`, or by default all.
 
         Killed and paused nodes stay so until `start`.
         """
-        self._control.faults.heal(source, target, self.nodes)
-        return asyncio.create_task(self._control.repaired())
+        self._timeline.cluster.faults.end_between(source, target, self.nodes, [CLIENT])
+        return asyncio.create_task(self._timeline.wait_for_handoff())
 
     def start(self, nodes: str = "") -> Awaitable[None]:
         """Restart or resume these nodes, or all."""
-        self._control.faults.end(STOP_VERBS, self._named(nodes) if nodes else None)
-        return asyncio.create_task(self._control.repaired())
+        self._timeline.cluster.faults.end(
+            kinds_in(Scope.PROCESS), self._named(nodes) if nodes else None
+        )
+        return asyncio.create_task(self._timeline.wait_for_handoff())
 
     def recover(self) -> Awaitable[None]:
         """End all faults, start all nodes, and wait until all replicas are equal."""
-        return asyncio.create_task(self._control.recovered())
+        return asyncio.create_task(self._timeline.recover())
 
     def _named(self, *groups: str) -> list[str]:
         return [node for group in parse_groups(groups, self.nodes) for node in group] or self.nodes

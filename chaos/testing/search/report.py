@@ -5,8 +5,9 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from chaos.faults.schedule import ScheduledFault
 from chaos.simulation.requests import SeenRequest
-from chaos.testing.search.cases import FaultInterval, Run, TimedFault
+from chaos.testing.search.cases import FaultInterval, Run
 from chaos.testing.search.search import Finding, SeedCounts
 from dynamo.core.reports.wording import list_nodes, pluralize
 
@@ -76,18 +77,18 @@ def _headline(finding: Finding, tally: SeedCounts, is_known: bool) -> str:
 
 def _fault_lines(run: Run) -> Iterator[str]:
     spans = list(run.spans)
-    for fault in run.case.faults:
-        span = next((span for span in spans if _is_span_of_fault(span, fault)), None)
+    for each in run.case.faults:
+        span = next((span for span in spans if _is_span_of_fault(span, each)), None)
         met = [request for request in run.requests if span and span.meets(request)]
         if span:
             spans.remove(span)
-        begins = f"at request {fault.at}" if fault.at else "before the work"
-        ends = f"lasts {_seconds(fault.lasts_s)}"
+        begins = f"at request {each.at_request}" if each.at_request else "before the work"
+        ends = f"lasts {_seconds(each.lasts_s)}"
         if span and any(end_s <= span.until_s for _, end_s in run.work_intervals_s[-1:]):
             ends = "lasts until the work ends"
-        elif not fault.at:
-            ends = f"ends {_seconds(fault.lasts_s)} into it"
-        yield f"    {fault.spec.sentence}."
+        elif not each.at_request:
+            ends = f"ends {_seconds(each.lasts_s)} into it"
+        yield f"    {each.fault.sentence}."
         failed = sum(not request.is_answered for request in met)
         how = f"{failed} of them failed" if failed else "none failed"
         how = how if len(met) > 1 else ("it failed" if failed else "it succeeded")
@@ -95,9 +96,9 @@ def _fault_lines(run: Run) -> Iterator[str]:
         yield f"    This begins {begins} and {ends}. {meets}."
 
 
-def _is_span_of_fault(span: FaultInterval, fault: TimedFault) -> bool:
-    own = fault.spec
-    return (span.spec.verb, span.spec.groups[: len(own.groups)]) == (own.verb, own.groups)
+def _is_span_of_fault(span: FaultInterval, each: ScheduledFault) -> bool:
+    own = each.fault
+    return (span.fault.kind, span.fault.groups[: len(own.groups)]) == (own.kind, own.groups)
 
 
 def _seconds(seconds: float) -> str:
@@ -139,10 +140,10 @@ def _timeline(run: Run) -> Iterator[str]:
 
 def _event_rows(run: Run) -> Iterator[_Row]:
     for span in run.spans:
-        yield _Row(span.from_s, 0, f"FAULT {span.spec.sentence}")
+        yield _Row(span.from_s, 0, f"FAULT {span.fault.sentence}")
         if span.until_s < run.ended_s:
-            yield _Row(span.until_s, 0, f"ENDS  {span.spec}")
-    if any(fault.at == 0 for fault in run.case.faults) and run.work_intervals_s:
+            yield _Row(span.until_s, 0, f"ENDS  {span.fault}")
+    if any(each.at_request == 0 for each in run.case.faults) and run.work_intervals_s:
         yield _Row(run.work_intervals_s[0][0], 0, "WORK  begins, once the nodes have noticed")
     for at_s, hints in run.recoveries if run.spans else ():
         delivered = f"{pluralize(hints, 'hint was', 'hints were')} delivered, and " * bool(hints)
@@ -215,7 +216,7 @@ def _on_real_nodes(finding: Finding) -> Iterator[str]:
     run = finding.run
     if not run.case.faults:
         return
-    calls = ", ".join(f"dynamo_cluster.{fault.spec.call}" for fault in run.case.faults)
+    calls = ", ".join(f"dynamo_cluster.{each.fault.call}" for each in run.case.faults)
     numbers = [
         at for at, one in enumerate(run.work, 1) if any(span.meets(one) for span in run.spans)
     ] or [1]

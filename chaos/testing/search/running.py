@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Any, Final
 
 import dynamo
+from chaos.clusters.simulated import SimulatedCluster
 from chaos.errors import SettingError
-from chaos.simulation.application import application
+from chaos.simulation.application import CLIENT, application
 from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.io_guard import RealIoError
 from chaos.simulation.loop import SimulationStuck, VirtualLoop, simulate
@@ -22,8 +23,8 @@ from chaos.simulation.process import process_of
 from chaos.simulation.requests import RequestLog
 from chaos.simulation.world import Options, World, unhurried
 from chaos.testing.search.cases import Case, Run
-from chaos.testing.search.control import SimulatedFaultControl
 from chaos.testing.search.fixture import Injector, SimulationFixture
+from chaos.testing.search.timeline import FaultTimeline
 
 Test = Callable[[SimulationFixture], Awaitable[object]]
 
@@ -100,15 +101,16 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
 async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run:
     __tracebackhide__ = True
     began_s, error = world.loop.time(), None
-    log, control = RequestLog(world), SimulatedFaultControl(world)
-    injector = Injector(control, log, case.faults)
+    log = RequestLog(world)
+    timeline = FaultTimeline(SimulatedCluster(world, [CLIENT]), world.loop.time)
+    injector = Injector(timeline, log, case.faults)
     with application(world) as app:
         app.watch = log.watch
         limit = asyncio.timeout(timeout_s)
         try:
             async with limit:
                 with _raise_unretrieved_errors(world):
-                    await test(cluster := SimulationFixture(world, app, control, injector))
+                    await test(cluster := SimulationFixture(world, app, timeline, injector))
                 cluster.require_awaited()
         except (KeyboardInterrupt, SystemExit, GeneratorExit):
             raise
@@ -126,8 +128,8 @@ async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run
             requests=sorted(map(replace, log.requests), key=lambda request: request.sent_s),
             work=[*map(replace, injector.work)],
             work_intervals_s=injector.work_intervals_s,
-            spans=[*map(replace, control.spans)],
-            recoveries=control.recoveries,
+            spans=[*map(replace, timeline.intervals)],
+            recoveries=timeline.recoveries,
             error=error,
             place=_failure_signature(error) if error else (),
             digest=world.trace.digest()[:_DIGEST_CHARS],

@@ -6,10 +6,11 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from chaos.errors import SettingError
-from chaos.faults.fault import VERBS
-from chaos.faults.generator import draw
+from chaos.faults.generator import DEFAULT_KINDS
+from chaos.faults.schedule import DURATIONS_S
 from chaos.faults.shrinking import shrink
-from chaos.testing.search.cases import FAULT_DURATIONS_S, Case, Run
+from chaos.testing.search.cases import Case, Run
+from chaos.testing.search.drawing import draw_case
 
 _TRIES_PER_SEED: Final = 3
 """The search tries up to this many times the requested number of seeds, because a seed whose faults
@@ -31,7 +32,7 @@ class SearchSettings:
 
     seeds: int = 20
     nodes: int = 5
-    faults: Sequence[str] = tuple(VERBS)
+    faults: Sequence[str] = DEFAULT_KINDS
     timeout_s: float = 600.0
     first_seed: int = 0
     continues_after_failure: bool = False
@@ -103,7 +104,7 @@ class Search:
             if calm.error:
                 return first or calm
             _require_requests_under_faults(calm)
-            run = self.run(draw(seed, calm.work, settings.node_names, settings.faults))
+            run = self.run(draw_case(seed, calm.work, settings.node_names, settings.faults))
             if run.error:
                 first = first or run
                 tally.failed.append(seed)
@@ -134,12 +135,15 @@ class Search:
         if failed.case.faults and fails_alike(calm_case := Case(failed.case.seed)):
             # The test passed without faults before, so an earlier run must have left state behind.
             return Finding(run=runs[calm_case], drawn=calm_case, repeats=False)
-        case = shrink(failed.case, fails_alike) if shrinks else failed.case
+        case = failed.case
+        if shrinks:
+            seed = case.seed
+            case = Case(seed, shrink(case.faults, lambda faults: fails_alike(Case(seed, faults))))
         throughout = False
         if case.faults:
             calm = self.calm(case.seed)
-            lasts_s = 2 * (calm.ended_s - calm.began_s + FAULT_DURATIONS_S[-1])
-            faults = tuple(replace(fault, at=0, lasts_s=lasts_s) for fault in case.faults)
+            lasts_s = 2 * (calm.ended_s - calm.began_s + DURATIONS_S[-1])
+            faults = tuple(replace(fault, at_request=0, lasts_s=lasts_s) for fault in case.faults)
             if fails_alike(whole := replace(case, faults=faults)):
                 ended_s = runs[whole].work_intervals_s[-1][1]
                 throughout = all(span.until_s >= ended_s for span in runs[whole].spans)

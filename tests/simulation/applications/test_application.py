@@ -6,6 +6,7 @@ import random
 import socket
 import time
 import uuid
+from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from random import randrange
 from time import monotonic
@@ -16,11 +17,10 @@ import pytest
 import redis.asyncio as redis
 from aiohttp import test_utils, web
 
-from chaos.faults import links
-from chaos.faults.links import CutKind, Link, Stream
-from chaos.faults.plans import ClockOff, Cut, Disturbed, Killed, Paused
+from chaos.clusters.simulated import SimulatedCluster
+from chaos.faults.fault import Fault
+from chaos.faults.links import CutKind
 from chaos.simulation.application import CLIENT, application
-from chaos.simulation.faults import FaultApplier
 from chaos.simulation.front_ends import redis_url, serve_clients, url
 from chaos.simulation.io_guard import RealIoError
 from chaos.simulation.loop import simulate
@@ -192,14 +192,17 @@ def test_threads_and_other_sockets_are_refused(escape):
         in_application(program)
 
 
-def cut(ways, kind=CutKind.DROP):
-    return Cut(ways=ways, kind=kind, said="a cut")
+@asynccontextmanager
+async def injected(cluster, words):
+    await cluster.inject(Fault.parse(words), words)
+    yield
+    await cluster.heal(words)
 
 
 @pytest.mark.parametrize("kind", list(CutKind))
 def test_a_client_beside_a_node_is_on_its_side(kind):
     async def program(world, app):
-        async with FaultApplier(world).broken(cut(links.isolate("n1", world.names), kind)):
+        async with injected(SimulatedCluster(world, [CLIENT]), f"split n1 --how {kind}"):
             assert await status("n2") == 200
             with app.beside("n1"):
                 assert await status("n1") == 200
@@ -211,19 +214,16 @@ def test_a_client_beside_a_node_is_on_its_side(kind):
     in_application(program)
 
 
-RESET = {Link(CLIENT, "n1"): [links.reset_peer(Stream.DOWNSTREAM)]}
-
-
 @pytest.mark.parametrize(
     ("fault", "error"),
     [
-        (cut(links.replies_only(links.one_way(["n1"], [CLIENT]))), TimeoutError),
-        (Disturbed(kind="reset", toxics=RESET, said="a reset"), aiohttp.ClientOSError),
+        (f"cut n1 {CLIENT} --one-way --only replies", TimeoutError),
+        ("lose-replies n1", aiohttp.ClientOSError),
     ],
 )
 def test_a_write_whose_reply_is_lost_is_stored(fault, error):
     async def program(world, app):
-        async with FaultApplier(world).broken(fault):
+        async with injected(SimulatedCluster(world, [CLIENT]), fault):
             assert await status("n1", "PUT", "/buckets/b/keys/k") is error
         assert await status("n1", path="/buckets/b/keys/k") == 200
 
@@ -232,17 +232,16 @@ def test_a_write_whose_reply_is_lost_is_stored(fault, error):
 
 def test_faults_overlap_and_end():
     async def program(world, app):
-        faults = FaultApplier(world)
-        async with faults.broken(Paused(node="n1")):
-            async with faults.broken(Killed(nodes=("n1",))):
+        faults = SimulatedCluster(world, [CLIENT])
+        async with injected(faults, "pause n1"):
+            async with injected(faults, "kill n1"):
                 assert await status("n1") is aiohttp.ClientConnectorError
             assert await status("n1") is TimeoutError
         assert await status("n1") == 200
-        async with faults.broken(ClockOff(node="n2", offset_s=30)):
+        async with injected(faults, "clock n2 +30"):
             assert world.node("n2").wall_ms() - world.node("n3").wall_ms() == 30_000
         assert world.node("n2").wall_ms() == world.node("n3").wall_ms()
-        toxics = {Link(CLIENT, "n2"): [links.latency(Stream.DOWNSTREAM, 500)]}
-        async with faults.broken(Disturbed(kind="latency", toxics=toxics, said="a delay")):
+        async with injected(faults, f"delay n2 {CLIENT} --one-way --ms 500"):
             began_s = monotonic()
             assert await status("n2") == 200
             assert monotonic() - began_s >= 0.5

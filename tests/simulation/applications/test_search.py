@@ -8,9 +8,9 @@ import aiohttp
 import pytest
 import redis.asyncio as redis
 
+from chaos.clusters.simulated import SimulatedCluster
 from chaos.errors import SettingError
 from chaos.testing.search.cases import parse_replay
-from chaos.testing.search.control import SimulatedFaultControl
 from chaos.testing.search.report import WHY_RUNS_DIFFER, failure_report
 from chaos.testing.search.running import Hang, run_once
 from chaos.testing.search.search import Search, SearchSettings
@@ -196,7 +196,10 @@ def test_an_error_that_nobody_retrieves_fails_the_run(where):
 
 
 def test_nodes_that_do_not_recover_are_not_blamed_on_the_application(monkeypatch):
-    monkeypatch.setattr(SimulatedFaultControl, "_are_hints_delivered", lambda _: False)
+    async def hold_hints(*_):
+        return ["n2"]
+
+    monkeypatch.setattr(SimulatedCluster, "_ask_hint_targets", hold_hints)
 
     async def test(cluster):
         async with cluster.client("n1") as client:
@@ -242,7 +245,7 @@ def test_a_shrunk_run_fails_at_the_same_place():
     failed = search.run(case)
     finding = search.examine(failed)
     assert finding.run.place == failed.place
-    assert finding.run.case.faults[0].spec.nodes == ("n1", "n2")
+    assert finding.run.case.faults[0].fault.nodes == ("n1", "n2")
     assert finding.repeats
 
 

@@ -11,8 +11,9 @@ of the same link), which is nothing that could not happen.
     planned     restart: a graceful one, which is no fault
     losses      wipe, tail, rot: what was durable is gone; on one machine of a world at most
 
-The shapes of cuts are Jepsen's; "swizzle" is FoundationDB's: links stop one by one and come back
-one by one in another order, which finds what no clean cut does.
+Cuts and crashes are the lab's faults (`chaos/faults/`). They act on whole hosts here, below the
+streams that a proxy sees. The others need the inside of a machine. "swizzle" is FoundationDB's:
+links stop one by one and come back in another order, which finds what no clean cut does.
 """
 
 import asyncio
@@ -23,12 +24,15 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from chaos.errors import SettingError
+from chaos.faults.fault import Fault
+from chaos.faults.generator import CUT_SHAPES, FaultTarget, Shape
 from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import SUPERVISED_S, Machine, World
 from dynamo.core.ids import NodeId
 from dynamo.storage.engine import Table
-from dynamo.storage.memory_engine import Fault
+from dynamo.storage.memory_engine import Fault as DiskFault
 from tests.simulation.support.full_disks import FULL_IN_MOVE, fill_in_move, run_short
 from tests.simulation.support.sickness import SICKNESS, fall_sick
 
@@ -89,11 +93,7 @@ class Nemesis:
         self._world = world
         self._troubles = troubles
         self._kinds: dict[str, Callable[[random.Random, float], Coroutine[None, None, bool]]] = {
-            "cut": self._cut_links,
-            "isolate": self._isolate,
-            "split": self._split,
-            "bridge": self._bridge,
-            "ring": self._ring,
+            **{name: partial(self._cut_shape, shape) for name, shape in CUT_SHAPES.items()},
             "swizzle": self._swizzle,
             "flap": self._flap,
             "reset": self._reset,
@@ -132,7 +132,7 @@ class Nemesis:
             case "freeze":
                 await self._freeze(rng, lasts_s, machine)
             case _:
-                await self._cut(self._between([name], []), rng, lasts_s)
+                await self._cut(self._isolating(name), rng, lasts_s)
 
     async def _limit_rates(self, until_s: float) -> None:
         self._world.network.limit_rates(self._troubles.link_bytes_per_s)
@@ -159,45 +159,11 @@ class Nemesis:
 
     # -- links -------------------------------------------------------------------------------------
 
-    async def _cut_links(self, rng: random.Random, lasts_s: float) -> bool:
-        """One link, in one direction or both."""
-        one, other = rng.sample(self._world.names, 2)
-        links = [(one, other)] if rng.random() < 0.5 else [(one, other), (other, one)]
-        return await self._cut(links, rng, lasts_s)
-
-    async def _isolate(self, rng: random.Random, lasts_s: float) -> bool:
-        """A node that hears nobody, or is heard by nobody, or both."""
-        lonely = rng.choice(self._world.names)
-        others = [name for name in self._world.names if name != lonely]
-        ways = rng.choice(["in", "out", "both"])
-        links = [(name, lonely) for name in others if ways != "out"]
-        links += [(lonely, name) for name in others if ways != "in"]
-        return await self._cut(links, rng, lasts_s)
-
-    async def _split(self, rng: random.Random, lasts_s: float) -> bool:
-        """Two sides that do not reach each other, or of which one does not reach the other."""
-        names = self._world.names
-        side = rng.sample(names, rng.randrange(1, len(names)))
-        one_way = rng.random() < 0.3
-        return await self._cut(self._between(side, [], one_way=one_way), rng, lasts_s)
-
-    async def _bridge(self, rng: random.Random, lasts_s: float) -> bool:
-        """Two sides that share one node, which reaches everybody."""
-        names = rng.sample(self._world.names, len(self._world.names))
-        bridge, others = names[0], names[1:]
-        return await self._cut(self._between(others[::2], [bridge]), rng, lasts_s)
-
-    async def _ring(self, rng: random.Random, lasts_s: float) -> bool:
-        """Each node reaches a majority, and no two reach the same one."""
-        names = rng.sample(self._world.names, len(self._world.names))
-        count = len(names)
-        reach = (count // 2 + 1) // 2  # neighbours on either side; with the node itself a majority
-        links = [
-            (names[one], names[other])
-            for one in range(count)
-            for other in range(count)
-            if min((one - other) % count, (other - one) % count) > reach
-        ]
+    async def _cut_shape(self, shape: Shape, rng: random.Random, lasts_s: float) -> bool:
+        try:
+            links = self._links_of(shape(FaultTarget(rng, self._world.names)))
+        except SettingError:  # the world has too few nodes for this shape
+            return False
         return await self._cut(links, rng, lasts_s)
 
     async def _swizzle(self, rng: random.Random, lasts_s: float) -> bool:
@@ -205,10 +171,10 @@ class Nemesis:
         names = rng.sample(self._world.names, rng.randint(2, len(self._world.names)))
         mode, step_s = rng.choice(list(Cut)), lasts_s / (2 * len(names))
         for name in names:
-            self._begin(self._between([name], []), mode)
+            self._begin(self._isolating(name), mode)
             await asyncio.sleep(rng.random() * 2 * step_s)
         for name in rng.sample(names, len(names)):
-            self._end(self._between([name], []))
+            self._end(self._isolating(name))
             await asyncio.sleep(rng.random() * 2 * step_s)
         return True
 
@@ -228,14 +194,11 @@ class Nemesis:
         self._world.network.reset(one, other)
         return True
 
-    def _between(
-        self, side: Sequence[NodeId], bridges: Sequence[NodeId], *, one_way: bool = False
-    ) -> Links:
-        """All links from one side to the other, and back unless `one_way`; not those of bridges."""
-        names = [name for name in self._world.names if name not in bridges]
-        others = [name for name in names if name not in side]
-        links = [(a, b) for a in side for b in others]
-        return links if one_way else links + [(b, a) for a, b in links]
+    def _links_of(self, fault: Fault) -> Links:
+        return [(one.source, one.target) for one in sorted(fault.directions(self._world.names))]
+
+    def _isolating(self, name: NodeId) -> Links:
+        return self._links_of(Fault.of("split", name)) if len(self._world.names) > 1 else []
 
     async def _cut(self, links: Links, rng: random.Random, lasts_s: float) -> bool:
         if not links:
@@ -264,9 +227,7 @@ class Nemesis:
         machine = machine or self._running(rng)
         if machine is None:
             return False
-        self._world.crash(machine.name, silent=rng.random() < 0.5)
-        await asyncio.sleep(lasts_s)
-        await self._start(machine)
+        await self._keep_down(Fault.of(_draw_crash(rng), machine.name), lasts_s)
         return True
 
     async def _restart(self, rng: random.Random, lasts_s: float) -> bool:
@@ -286,12 +247,23 @@ class Nemesis:
         """Several machines lose power, or are all killed, at the same moment."""
         running = [m for m in self._world.machines.values() if m.process is not None]
         machines = rng.sample(running, rng.randint(0, len(running)))
-        silent = rng.random() < 0.5
+        kind = _draw_crash(rng)
+        if not machines:
+            await asyncio.sleep(lasts_s)
+            return False
+        await self._keep_down(Fault.of(kind, [machine.name for machine in machines]), lasts_s)
+        return True
+
+    async def _keep_down(self, fault: Fault, lasts_s: float) -> None:
+        machines = [self._world.machines[node] for node in fault.nodes]
         for machine in machines:
-            self._world.crash(machine.name, silent=silent)
+            self._world.crash(machine.name, silent=fault.kind == "power-cut")
         await asyncio.sleep(lasts_s)
-        await asyncio.gather(*(self._start(machine) for machine in machines))
-        return bool(machines)
+        await (
+            self._start(*machines)
+            if len(machines) == 1
+            else asyncio.gather(*map(self._start, machines))
+        )
 
     async def _freeze(
         self, rng: random.Random, lasts_s: float, machine: Machine | None = None
@@ -358,7 +330,7 @@ class Nemesis:
         process, engine = machine.process, machine.engine
         assert engine is not None
         self._note(f"the disk of {machine.name} will fail")
-        engine.fail_next_commit(Fault.FLUSH)
+        engine.fail_next_commit(DiskFault.FLUSH)
         await asyncio.sleep(lasts_s)
         if machine.process is not process:
             return engine.failure is not None
@@ -424,6 +396,10 @@ class Nemesis:
 
     def _note(self, text: str) -> None:
         self._world.trace.note(text)
+
+
+def _draw_crash(rng: random.Random) -> str:
+    return "power-cut" if rng.random() < 0.5 else "kill"
 
 
 def _text(links: Links) -> str:

@@ -4,7 +4,7 @@ cluster = Cluster()
 cluster.divided("n1", "n2 n3")  # as the nodes themselves see it
 stage = cluster.stage()
 ...
-assert cluster.done == ["cut 0: n1->n2 ...", ...]
+assert cluster.done == ["links: n1>n2 ...", ...]
 """
 
 import asyncio
@@ -17,16 +17,18 @@ from typing import cast
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement, ReplicaState, TimeBounds
 from chaos.clusters.observer import ObjectKey
-from chaos.errors import MeshError
+from chaos.clusters.real import disks
+from chaos.clusters.real.cluster import RealCluster
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.deployments.startup import Lab
+from chaos.experiments.trial.deployments.deployment import Deployment
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
 from chaos.experiments.trial.sampling import Sampler
-from chaos.faults.links import CutKind, Direction, Link, LinkEffect
+from chaos.faults.links import Link, LinkEffect
 from chaos.workloads.clients.lab_client import History, LabClient
 from dynamo.config import NodeConfig
-from dynamo.core.ids import NodeId
+from dynamo.core.ids import Address, NodeId
 from dynamo.errors import Overloaded, StartupError
+from dynamo.local.server_process import ProcessState
 
 MODE = ConsistencyMode(r=2, w=2, sloppy=True)
 NAMES = ("n1", "n2", "n3")
@@ -67,9 +69,18 @@ class Node:
 
     def __post_init__(self) -> None:
         self.config = NodeConfig(node_id=NodeId(self.name), data_dir=Path(self.name))
+        self.url = f"http://{self.name}"
+
+    def __setattr__(self, name, value):
+        super().__setattr__(name, ProcessState(value) if name == "state" else value)
+
+    @property
+    def pid(self):
+        return None if self.state in ("stopped", "died") else 7
 
     async def kill(self) -> None:
-        self._become("stopped", "killed")
+        if self.state != "stopped":
+            self._become("stopped", "killed")
 
     async def stop(self) -> None:
         self._become("stopped", "stopped")
@@ -107,52 +118,19 @@ class Node:
 
 @dataclass
 class MeshStandIn:
-    """Notes what links are told.
-
-    Attributes:
-        lasting: faults that were not healed.
-        carried: bytes by link; None if it cannot say.
-        urls: where clients reach nodes.
-    """
+    """Notes what links are told. `effect` is what they were told last."""
 
     done: list[str]
     clock_s: Clock
-    lasting: set[str] = field(default_factory=set)
-    carried: Mapping[str, int] | None = field(default_factory=lambda: {"n1>n2": 7})
-    urls: dict[Link, str] = field(default_factory=dict)
-
-    @property
-    def client_links(self) -> frozenset[Link]:
-        return frozenset(self.urls)
-
-    def url(self, client: str, node: str) -> str:
-        return self.urls[Link(client, node)]
-
-    async def cut(self, name: str, ways: Iterable[Direction], kind: CutKind) -> TimeBounds:
-        return await self._begin(name, f"{kind} {' '.join(map(str, sorted(ways)))}")
+    client_links: frozenset[Link] = frozenset()
+    effect: LinkEffect = field(default_factory=LinkEffect)
 
     async def apply(self, name: str, effect: LinkEffect) -> TimeBounds:
-        return await self._begin(name, " ".join(map(str, sorted(effect.links))))
-
-    async def _begin(self, name: str, said: str) -> TimeBounds:
         from_s = self.clock_s()
         await asyncio.sleep(0)  # as the real one, it does not come about at once
-        if name in self.lasting:
-            raise MeshError(f"there is a fault {name} already")
-        self.lasting.add(name)
-        self.done.append(f"{name}: {said}")
+        self.effect = effect
+        self.done.append(f"links: {' '.join(map(str, sorted(effect.links))) or 'healed'}")
         return TimeBounds(from_s=from_s, until_s=self.clock_s())
-
-    async def heal(self, name: str) -> TimeBounds:
-        from_s = self.clock_s()
-        self.lasting.remove(name)
-        self.done.append(f"{name} healed")
-        return TimeBounds(from_s=from_s, until_s=self.clock_s())
-
-    async def link_bytes(self) -> Mapping[str, int]:
-        if self.carried is None:
-            raise MeshError("the server does not answer")
-        return self.carried
 
 
 @dataclass
@@ -224,28 +202,34 @@ class Cluster:
         said: what the one who waits was told.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, addresses: Mapping[Link, Address] | None = None) -> None:
         self.done: list[str] = []
         self.said: list[str] = []
         self.clock_s = Clock()
-        self.nodes = self.processes = {name: Node(name, self.done) for name in NAMES}
-        self.mesh = MeshStandIn(self.done, self.clock_s)
+        self.nodes = {name: Node(name, self.done) for name in NAMES}
+        self.mesh = MeshStandIn(self.done, self.clock_s, frozenset(addresses or ()))
         self.observer = Eyes(
             seen={name: dict(FIGURES) for name in NAMES},
             opinions={name: set(NAMES) for name in NAMES},
         )
         self.login = {}
+        self.link_bytes = {"n1>n2": 7}
+        self.address_of = (addresses or {}).get
+        self.cluster = RealCluster(lambda: self.nodes, self.mesh, self.observer, self.clock_s)
         self.sampler = Sampler(self.lab, self.clock_s)
 
     @property
-    def lab(self) -> Lab:
-        return cast("Lab", self)
+    def lab(self) -> Deployment:
+        return cast("Deployment", self)
 
     async def has_converged(self, nodes: Sequence[str]) -> bool:
         return await self.observer.all_equal(nodes)
 
-    async def wipe(self, node: str) -> None:
-        self.nodes[node].wipe()
+    async def count_link_bytes(self) -> Mapping[str, int]:
+        return self.link_bytes
+
+    async def wait_for_checkpoint(self, node: str, within_s: float) -> bool:
+        return await disks.store_written(self.nodes[node], within_s)
 
     def divided(self, *sides: str) -> None:
         """Have the nodes take those of their side for up, and no others."""

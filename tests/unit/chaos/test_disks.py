@@ -9,9 +9,11 @@ from types import SimpleNamespace
 import pytest
 
 from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.clusters import cluster as clusters
 from chaos.clusters.real import disks
 from chaos.experiments.trial import nemesis
-from chaos.faults.plans import Idle, Killed, Moment, OldDisk
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import KillTrigger
 from tests.unit.chaos.stand_ins import MODE, Cluster
 
 WRITES = """
@@ -36,8 +38,12 @@ def test_a_full_disk_refuses_writes_only_while_it_lasts(tmp_path):
             print(file=child.stdin, flush=True)
             return child.stdout.readline().strip()
 
-        with disks.refusing(SimpleNamespace(pid=child.pid, log_path=tmp_path / "log")):
-            assert write() == "refused"
+        node = SimpleNamespace(
+            pid=child.pid, log_path=tmp_path / "log", settings_path=tmp_path / "s"
+        )
+        disks.set_faults(node, is_full=True)
+        assert write() == "refused"
+        disks.set_faults(node, is_full=False)
         assert write() == "stored"
 
 
@@ -51,8 +57,8 @@ async def cluster(tmp_path):
     return made
 
 
-async def broken_once(stage, fault):
-    async with stage.broken(fault):
+async def broken_once(stage, words, trigger):
+    async with stage.inject(Fault.parse(words), trigger=trigger):
         pass
 
 
@@ -69,8 +75,7 @@ async def test_a_kill_waits_for_an_acknowledged_write(cluster):
         stage.history.end(stage.history.invoke(stage.clients["c1"], action, MODE, **where), outcome)
 
     answer(Action.PUT, Outcome.OK)
-    fault = Killed(nodes=("n1", "n2"), moment=Moment.ACKNOWLEDGEMENT)
-    killing = asyncio.create_task(broken_once(stage, fault))
+    killing = asyncio.create_task(broken_once(stage, "kill n1,n2", KillTrigger.ACKNOWLEDGEMENT))
     await some_turns()
     answer(Action.GET, Outcome.OK)
     answer(Action.PUT, Outcome.INFO)
@@ -83,45 +88,46 @@ async def test_a_kill_waits_for_an_acknowledged_write(cluster):
 
 async def test_a_kill_pauses_the_load_and_waits_until_the_store_is_written(cluster):
     stage = cluster.stage()
-    killing = asyncio.create_task(
-        broken_once(stage, Killed(nodes=("n1",), moment=Moment.CHECKPOINT))
-    )
+    killing = asyncio.create_task(broken_once(stage, "kill n1", KillTrigger.CHECKPOINT))
     await some_turns()
     assert (cluster.done, stage.pauses) == ([], 1)
     os.utime(cluster.store, (1, 1))
     await killing
-    assert (stage.faults[0].said, stage.pauses) == (f"n1 killed{Moment.CHECKPOINT}", 0)
+    assert (stage.faults[0].said, stage.pauses) == (f"n1 is killed{KillTrigger.CHECKPOINT}", 0)
 
 
 async def test_a_kill_whose_moment_does_not_come_happens_and_does_not_claim_it(
     cluster, monkeypatch
 ):
-    monkeypatch.setattr(nemesis, "_MOMENT_S_MAX", 0.0)
+    monkeypatch.setattr(nemesis, "_TRIGGER_S_MAX", 0.0)
     stage = cluster.stage()
-    await broken_once(stage, Killed(nodes=("n1",), moment=Moment.CHECKPOINT))
-    assert stage.faults[0].said == "n1 killed"
+    await broken_once(stage, "kill n1", KillTrigger.CHECKPOINT)
+    assert stage.faults[0].said == "n1 is killed"
 
 
 async def test_a_pause_of_the_load_is_no_fault(cluster):
     stage = cluster.stage()
-    async with stage.broken(Idle()):
+    with stage.pause_load():
         assert stage.pauses == 1
     assert (stage.pauses, stage.faults) == (0, [])
 
 
-@pytest.mark.parametrize(("pid", "refused"), [(None, 1), (7, 0)])
-async def test_a_node_is_started_on_its_old_disk_and_then_empty(cluster, monkeypatch, pid, refused):
-    monkeypatch.setattr(nemesis, "_REFUSAL_S_MAX", 0.0)
+@pytest.mark.parametrize("refuses", [True, False])
+async def test_a_node_is_started_on_its_old_disk_and_then_empty(cluster, monkeypatch, refuses):
+    monkeypatch.setattr(clusters, "_REFUSAL_S_MAX", 0.01)
+    monkeypatch.setattr(disks, "set_faults", lambda *_, **__: None)
     stage, node, found = cluster.stage(), cluster.nodes["n1"], []
-    start = node.start
-    node.pid, node.wipe = pid, lambda: disks.shutil.rmtree(disks.data_dir(node))
-    node.start = lambda: (
-        found.append(cluster.store.exists() and cluster.store.read_text()) or start()
-    )
-    async with stage.broken(OldDisk(node="n1")):
+
+    async def start():
+        found.append(cluster.store.exists() and cluster.store.read_text())
+        node.state = "died" if refuses and found[-1] else "serving"
+
+    node.start, node.wipe = start, lambda: disks.shutil.rmtree(disks.data_dir(node))
+    async with stage.inject(Fault.parse("old-disk n1")):
         cluster.store.write_text("new")
     assert found == ["old", False]
-    assert stage.figures[nemesis.OLD_DISKS_REFUSED] == refused
+    assert stage.cluster.counts[clusters.OLD_DISKS_REFUSED] == refuses
+    assert [fault.kind for fault in stage.faults] == ["kill", "wipe"]
 
 
 async def test_a_count_finds_a_hint_that_is_delivered_between_two_answers(cluster):

@@ -1,4 +1,4 @@
-"""The log of faults: what lasts, from when to when the cluster was broken, who reaches whom."""
+"""The log of faults: what lasts, from when to when the cluster was broken."""
 
 from chaos.checkers.recordings.recording import TimeBounds, TrialEvent
 from chaos.experiments.trial.fault_log import FaultLog
@@ -48,20 +48,6 @@ def test_faults_stay_in_the_order_in_which_they_came_about() -> None:
     log.end(outer, edge(4))
     assert [fault.said for fault in log.faults] == ["outer", "inner"]
     assert [fault.ended for fault in log.faults] == [edge(4), edge(3)]
-
-
-def test_a_pair_is_apart_for_as_long_as_any_fault_keeps_it_so() -> None:
-    log = FaultLog()
-    assert log.apart == set()
-    cut = log.begin("cut", "", [], edge(1), apart={("n1", "n2"), ("n2", "n1")})
-    kill = log.begin("kill", "", [], edge(2), apart=[("n1", "n2"), ("n3", "n2")])
-    latency = log.begin("latency", "", [], edge(3))
-    assert log.apart == {("n1", "n2"), ("n2", "n1"), ("n3", "n2")}
-    log.end(cut, edge(4))
-    assert log.apart == {("n1", "n2"), ("n3", "n2")}
-    log.end(kill, edge(5))
-    assert log.apart == set()
-    log.end(latency, edge(6))
 
 
 def test_other_moments_stand_among_its_own() -> None:

@@ -23,19 +23,14 @@ from chaos.faults.links import (
     Toxic,
     after,
     bandwidth,
-    between,
-    bridge,
     cut,
     disturb,
-    isolate,
     latency,
     limit_data,
     majorities_ring,
     one_way,
     opened,
     preferred,
-    replies_only,
-    requests_only,
     reset_peer,
     slicer,
     split,
@@ -44,6 +39,7 @@ from chaos.faults.links import (
     timeout,
     unanswered,
 )
+from tests.unit.chaos.directions import between, bridge, isolate, replies_only, requests_only
 
 UP, DOWN = Stream.UPSTREAM, Stream.DOWNSTREAM
 
@@ -101,7 +97,7 @@ def test_a_bridge_sees_both_sides() -> None:
     assert ways == split((["n1", "n2"], ["n4", "n5"]))
     assert not any("n3" in way for way in ways)
     with pytest.raises(SettingError, match="n1"):
-        bridge(["n1"], "n1", ["n2"])
+        bridge(["n1"], "n3", ["n1"])
 
 
 def test_one_way_leaves_the_way_back() -> None:

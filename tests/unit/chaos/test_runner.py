@@ -24,7 +24,7 @@ from chaos.experiments.runner.real_run import (
     _problems,
 )
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.deployments.startup import Wiring
+from chaos.experiments.trial.deployments.deployment import Wiring
 from tests.unit.chaos.stand_ins import NAMES, Cluster, Eyes
 
 

@@ -1,11 +1,14 @@
 """Looks at the cluster: what is kept of them, hints over all disks, errors that are not hidden."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from chaos.clusters.host.waiting import until
+from chaos.errors import MeshError
 from chaos.experiments.trial import sampling
+from chaos.experiments.trial.deployments.deployment import ProxiedDeployment
 from chaos.experiments.trial.sampling import KEPT, Sampler
 from tests.unit.chaos.stand_ins import NAMES, Cluster
 
@@ -50,7 +53,11 @@ async def test_objects_are_compared_only_if_some_are_watched(cluster: Cluster) -
 
 
 async def test_a_sample_without_what_links_carried_is_better_than_none(cluster: Cluster) -> None:
-    cluster.mesh.carried = None
+    async def fail():
+        raise MeshError("the server does not answer")
+
+    cluster.mesh.link_bytes, cluster._mesh = fail, cluster.mesh
+    cluster.count_link_bytes = partial(ProxiedDeployment.count_link_bytes, cluster)
     await cluster.sampler.look()
     assert cluster.sampler.samples[0].link_bytes == {}
     assert cluster.sampler.samples[0].nodes.keys() == set(NAMES)

@@ -10,8 +10,9 @@ from chaos.checkers.recordings.recording import Probe
 from chaos.clusters.host import waiting
 from chaos.errors import ClusterError
 from chaos.experiments.trial import self_checks
-from chaos.experiments.trial.self_checks import acquainted, leak_test
-from chaos.faults.links import Link
+from chaos.experiments.trial.self_checks import probe_for_leaks
+from chaos.faults.links import Link, LinkEffect
+from dynamo.core.ids import Address
 from tests.unit.chaos.stand_ins import NAMES, Cluster, Eyes
 
 HEARD = "requests_from_peers_total"
@@ -45,7 +46,7 @@ def nothing(eyes: Eyes) -> None:
 async def looked_at(changes: Iterable[Change], cluster: Cluster | None = None) -> Probe:
     cluster = cluster or Cluster()
     cluster.observer = Watched(cluster.observer, changes)
-    probe = await leak_test(cluster.lab, 0.0)
+    probe = await probe_for_leaks(cluster.lab, 0.0)
     assert probe.name == "leak test"
     return probe
 
@@ -57,8 +58,8 @@ async def test_silence_passes() -> None:
     assert probe.said == (
         "with all links cut, no node heard another for 3 heartbeats, and no client reached a node"
     )
-    pairs = " ".join(f"{a}->{b}" for a in NAMES for b in NAMES if a != b)
-    assert cluster.done == [f"leak test: refuse {pairs}", "leak test healed"]
+    pairs = " ".join(f"{a}>{b}" for a in NAMES for b in NAMES if a != b)
+    assert cluster.done == [f"links: {pairs}", "links: healed"]
 
 
 async def test_who_hears_another_is_named() -> None:
@@ -107,17 +108,15 @@ async def test_a_client_that_reaches_a_node_is_named() -> None:
     async def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.close()
 
-    cluster = Cluster()
     async with await asyncio.start_server(take, "127.0.0.1", 0) as open_server:
-        host, port = open_server.sockets[0].getsockname()
-        cluster.mesh.urls = {
-            Link("c1", "n1"): "http://127.0.0.1:1",
-            Link("c1", "n2"): f"http://{host}:{port}",
-        }
+        addresses = {Link("c1", node): Address("127.0.0.1", 1) for node in NAMES}
+        cluster = Cluster(
+            {**addresses, Link("c1", "n2"): Address(*open_server.sockets[0].getsockname())}
+        )
         probe = await looked_at([], cluster)
     assert not probe.passed
     assert probe.said == "with all links cut, c1>n2 led on: some link leads past the mesh"
-    assert "c1->n1 c1->n2" in cluster.done[0]
+    assert "c1>n1 c1>n2" in cluster.done[0]
 
 
 async def test_the_links_are_open_again_however_it_ends() -> None:
@@ -127,7 +126,7 @@ async def test_the_links_are_open_again_however_it_ends() -> None:
     cluster = Cluster()
     with pytest.raises(RuntimeError, match="no more looks"):
         await looked_at([break_down], cluster)
-    assert cluster.mesh.lasting == set()
+    assert cluster.mesh.effect == LinkEffect()
 
 
 async def test_a_node_that_says_late_whom_it_reaches_is_asked_again(
@@ -145,16 +144,16 @@ async def test_a_node_that_says_late_whom_it_reaches_is_asked_again(
                 cluster.observer.opinions["n2"] = opinion
 
     monkeypatch.setattr(cluster.observer, "up", said_late)
-    await acquainted(cluster.lab)
+    await cluster.cluster.wait_until_noticed()
     assert cluster.observer.looks == 5
 
 
 async def test_nodes_that_do_not_find_each_other_again_end_the_run(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(self_checks, "_ACQUAINTED_S_MAX", 0.01)
     cluster = Cluster()
+    monkeypatch.setattr(cluster.cluster, "wait_s_max", 0.01)
     cluster.divided("n1 n2", "n3")
-    with pytest.raises(ClusterError, match=r"after 0\.01 s the nodes of a healthy cluster do not"):
-        await leak_test(cluster.lab, 0.0)
-    assert cluster.mesh.lasting == set()
+    with pytest.raises(ClusterError, match=r"after 0\.01 s n1 believes that n3 is down"):
+        await probe_for_leaks(cluster.lab, 0.0)
+    assert cluster.mesh.effect == LinkEffect()

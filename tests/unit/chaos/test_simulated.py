@@ -19,10 +19,10 @@ from chaos.experiments.measurements.availability import as_the_ring_says
 from chaos.experiments.runner import simulated_run
 from chaos.experiments.runner.judging import judge
 from chaos.experiments.runner.real_run import RunRequest
-from chaos.experiments.trial.deployments.startup import Wiring
-from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
-from chaos.faults.fault import FaultSpec
-from chaos.faults.plans import Killed, Scheduled
+from chaos.experiments.trial.deployments.deployment import Wiring
+from chaos.experiments.trial.plan import TrialPlan, crew, in_each
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.registers import Registers
 from tests.planted.bugs import BUGS
 from tests.unit.chaos.test_runner import Silent
@@ -38,7 +38,7 @@ def simulated(plan, directory, *expectations):
         expect = expectations
 
         def trials(self, cuts, seed):
-            return (replace(plan, frugal=True),)
+            return (replace(plan, light_sampling=True),)
 
     order = RunRequest(
         experiment=Made(), seed=1, cuts=(), command="", directory=directory, wiring=Wiring()
@@ -83,33 +83,29 @@ def test_a_node_that_counts_stand_ins_as_primaries_is_convicted(tmp_path):
 def test_every_verb_has_an_effect_that_the_lab_sees(tmp_path):
     clients = crew(SIDES)
     words = "clock n1 +30", "lose-replies n2", "delay n3", "pause n4", "kill n5", "cut n1 n2"
-    faults = [
-        fault
-        for text in words
-        for fault in FaultSpec.parse(text).plans(NODES, [client.name for client in clients])
-    ]
+    words += "fill-disk n1", "power-cut n2", "ring n1,n2,n3,n4,n5", "reset-links n4", "wipe n3"
     plan = TrialPlan(
         name="all",
         title="all",
         clients=clients,
         load=in_each([STRICT], Registers, 15, keys=60),
         faults=[
-            Scheduled(fault=fault, at_s=3.5 * number, lasts_s=2)
-            for number, fault in enumerate([*faults, Killed(nodes=("n3",), wiped=True)])
+            ScheduledFault(Fault.parse(text), at_s=3.5 * number, lasts_s=2)
+            for number, text in enumerate(words)
         ],
         node={"heartbeat_interval_s": 0.5, "gossip_interval_s": 0.5},
     )
     trial, broken = simulated(plan, tmp_path)
     assert not broken
     kinds = {fault.kind for fault in trial.head.faults}
-    assert kinds == {"clock", "reset", "latency", "pause", "kill", "cut", "wipe"}
+    assert kinds == {"clock", "reset", "latency", "pause", "kill", "cut", "wipe", "full"}
 
 
 @pytest.mark.parametrize(
     ("arguments", "cause"),
     [
         (["run", "quick"], "script"),
-        (["run", "power-cut"], "real disk"),
+        (["run", "timed-kills"], "real disk"),
         (["run", "replaced-node"], "members"),
         (["matrix", "--secure"], "--secure"),
     ],

@@ -7,39 +7,49 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.clusters.cluster_state import ClusterState, ShownNode
+from chaos.clusters.cluster_state import ClusterState
 from chaos.errors import SettingError
 from chaos.faults import links
-from chaos.faults.fault import parse_groups
+from chaos.faults.active import ActiveFaults
+from chaos.faults.fault import Fault, parse_groups
+from tests.unit.chaos.directions import bridge, isolate
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 PRIMARIES = list(combinations(NODES, 3))
 
 
-def situation(ways=(), **states):
-    nodes = {name: ShownNode("", states.get(name, "serving")) for name in NODES}
-    return ClusterState(nodes=nodes, cuts=[way[:2] for way in ways])
+def situation(ways=(), *words, **states):
+    faults = ActiveFaults()
+    for text in (*(f"cut {way[0]} {way[1]} --one-way" for way in ways), *words):
+        faults.begin(text, Fault.parse(text), NODES)
+    return ClusterState.of({name: ("", states.get(name, "serving")) for name in NODES}, faults)
 
 
 def test_each_key_has_its_strict_quorum_on_one_side_of_a_split():
     split = situation(links.split([NODES[:2], NODES[2:]]))
     assert split.sides == [NODES[:2], NODES[2:]]
-    assert "30 % at n1,n2 and 70 % at n3,n4,n5" in split.meaning(PRIMARIES)
+    assert "30 % at n1,n2 and 70 % at n3,n4,n5" in split.describe_quorums(PRIMARIES)
 
 
 def test_a_lone_node_is_not_said_to_have_a_quorum():
-    assert "no quorum works at n1" in situation(links.isolate("n1", NODES)).meaning(PRIMARIES)
+    assert "no quorum works at n1" in situation(isolate("n1", NODES)).describe_quorums(PRIMARIES)
 
 
 @pytest.mark.parametrize(("delay_ms", "is_promised"), [(400, True), (3000, False)])
 def test_no_quorum_is_promised_over_links_that_are_too_slow(delay_ms, is_promised):
-    delays = [(*way[:2], delay_ms) for way in links.isolate("n1", NODES)]
-    slow = ClusterState(nodes=situation().nodes, delays=delays)
-    assert ("all keys at n1" in slow.meaning(PRIMARIES)) is is_promised
+    slow = situation((), f"delay n1 --ms {delay_ms}")
+    assert ("all keys at n1" in slow.describe_quorums(PRIMARIES)) is is_promised
+
+
+def test_no_quorum_is_promised_that_needs_a_full_disk():
+    full = situation((), "fill-disk n1,n2")
+    assert "strict ones for 70 % at n3,n4,n5" in full.describe_quorums(PRIMARIES)
+    assert full.expects_up("n3", "n1") is None
+    assert len(full.describe_faults()) == 2
 
 
 def test_a_bridge_joins_two_sides_only_while_it_serves():
-    ways = links.bridge(NODES[:2], "n3", NODES[3:])
+    ways = bridge(NODES[:2], "n3", NODES[3:])
     assert situation(ways).sides == [NODES]
     assert situation(ways, n3="paused").sides == [NODES[:2], NODES[3:]]
 
@@ -47,7 +57,7 @@ def test_a_bridge_joins_two_sides_only_while_it_serves():
 @given(st.sets(st.sampled_from(list(permutations(NODES, 2)))))
 def test_the_faults_name_exactly_the_ways_that_are_cut(ways):
     named = set()
-    for fault in situation(ways).faults():
+    for fault in situation(ways).describe_faults():
         sources, targets = (group.split(",") for group in re.findall(r"n\d\S*", fault))
         named.update(product(sources, targets))
         if "cut off" in fault:

@@ -9,18 +9,18 @@ import pytest
 
 from chaos.checkers.recordings.recording import LATE, RecordedFault, TimeBounds
 from chaos.clusters.host import waiting
-from chaos.errors import ClusterError, NodeLost
+from chaos.errors import ClusterError, NodeLost, SettingError
 from chaos.experiments.trial import context
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.run_plan import play
 from chaos.experiments.trial.sampling import WATCHED_MAX
-from chaos.faults.links import CutKind, Link, Stream, latency, one_way, replies_only, split
-from chaos.faults.plans import Cut, Killed, Paused, Scheduled
+from chaos.faults.fault import Fault
+from chaos.faults.links import LinkEffect, split
+from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload
 from tests.unit.chaos.stand_ins import MODE, NAMES, Cluster
 
-LINK = Link("n1", "n2")
 SIDES = split([["n1"], ["n2", "n3"]])
 
 
@@ -43,18 +43,18 @@ def names(stage: TrialContext) -> list[str]:
     return [mark.name for mark in stage.marks]
 
 
-FAULTS = ["cut", "toxic", "killed", "paused", "clock_off"]
+FAULTS = {
+    "cut": "split n1",
+    "toxic": "delay n1 n2 --one-way --only requests --ms 5",
+    "killed": "kill n1",
+    "paused": "pause n1",
+    "clock_off": "clock n1 -30",
+}
 
 
-def breaking(stage: TrialContext, what: str) -> AbstractAsyncContextManager[None]:
-    """The fault that is called so, of n1 or its links."""
-    if what == "cut":
-        return stage.cut(SIDES, CutKind.DROP, "n1 | n2 n3")
-    if what == "toxic":
-        return stage.toxic("latency", {LINK: [latency(Stream.UPSTREAM, 5)]}, "slow")
-    if what == "clock_off":
-        return stage.clock_off("n1", -30.0)
-    return stage.killed("n1") if what == "killed" else stage.paused("n1")
+def breaking(stage: TrialContext, what: str) -> AbstractAsyncContextManager[str]:
+    """The fault that is called so in `FAULTS`, or else written so."""
+    return stage.inject(Fault.parse(FAULTS.get(what, what)))
 
 
 @pytest.mark.parametrize("what", FAULTS)
@@ -82,7 +82,7 @@ async def test_a_fault_is_taken_back_however_its_block_ends(cluster: Cluster, wh
         async with breaking(stage, what):
             raise GivenUp
     assert stage.faults[0].ended is not None
-    assert cluster.mesh.lasting == set()
+    assert cluster.mesh.effect == LinkEffect()
     assert {node.state for node in cluster.nodes.values()} == {"serving"}
 
 
@@ -91,20 +91,20 @@ async def test_what_a_fault_is_called_and_what_it_hit_are_for_a_legend(cluster: 
     for what in FAULTS:
         async with breaking(stage, what):
             pass
-    legend = [(fault.kind, fault.said, fault.targets) for fault in stage.faults]
+    legend = [(fault.kind, fault.targets) for fault in stage.faults]
     assert legend == [
-        ("cut", "n1 | n2 n3, dropped", tuple(str(way) for way in sorted(SIDES))),
-        ("latency", "slow", ("n1>n2",)),
-        ("kill", "n1 killed", ("n1",)),
-        ("pause", "n1 paused", ("n1",)),
-        ("clock", "the clock of n1 is -30 s off", ("n1",)),
+        ("cut", tuple(str(way) for way in sorted(SIDES))),
+        ("latency", ("n1>n2",)),
+        ("kill", ("n1",)),
+        ("pause", ("n1",)),
+        ("clock", ("n1",)),
     ]
 
 
 async def test_a_wipe_is_over_as_soon_as_it_is_done(cluster: Cluster) -> None:
     stage = cluster.stage()
-    async with stage.killed("n1"):
-        await stage.wipe("n1")
+    async with breaking(stage, "wipe n1"):
+        pass
     wipe = stage.faults[1]
     assert wipe == RecordedFault(
         kind="wipe",
@@ -119,7 +119,7 @@ async def test_a_wipe_is_over_as_soon_as_it_is_done(cluster: Cluster) -> None:
 
 
 async def test_a_clock_is_wrong_from_one_start_of_its_node_to_the_next(cluster: Cluster) -> None:
-    async with cluster.stage().clock_off("n2", 5.0):
+    async with breaking(cluster.stage(), "clock n2 +5"):
         during = list(cluster.done)
     assert during == ["n2 stopped", "n2 is +5 s off", "n2 started"]
     assert cluster.done[3:] == ["n2 stopped", "n2 is +0 s off", "n2 started"]
@@ -128,7 +128,7 @@ async def test_a_clock_is_wrong_from_one_start_of_its_node_to_the_next(cluster: 
 async def test_what_a_node_counted_is_looked_at_before_it_goes(cluster: Cluster) -> None:
     stage = cluster.stage()
     cluster.observer.seen["n1"]["hints_stored_total"] = 3.0
-    async with stage.killed("n1"):
+    async with breaking(stage, "killed"):
         del cluster.observer.seen["n1"]
         assert cluster.sampler.hints()["stored"] == 3
 
@@ -136,8 +136,8 @@ async def test_what_a_node_counted_is_looked_at_before_it_goes(cluster: Cluster)
 async def test_what_was_counted_on_a_disk_that_is_lost_is_not_forgotten(cluster: Cluster) -> None:
     stage = cluster.stage()
     cluster.observer.seen["n1"]["hints_stored_total"] = 3.0
-    async with stage.killed("n1"):
-        await stage.wipe("n1")
+    async with breaking(stage, "wipe n1"):
+        pass
     cluster.observer.seen["n1"]["hints_stored_total"] = 1.0
     await cluster.sampler.look()
     assert cluster.sampler.hints()["stored"] == 4
@@ -146,7 +146,7 @@ async def test_what_was_counted_on_a_disk_that_is_lost_is_not_forgotten(cluster:
 async def test_a_node_that_does_not_come_back_ends_the_run(cluster: Cluster) -> None:
     stage = cluster.stage()
     with pytest.raises(ClusterError, match="did not come back: n1 cannot open its store"):
-        async with stage.killed("n1"):
+        async with breaking(stage, "killed"):
             cluster.nodes["n1"].comes_back = False
     assert stage.faults[0].ended is None
 
@@ -154,7 +154,7 @@ async def test_a_node_that_does_not_come_back_ends_the_run(cluster: Cluster) -> 
 async def test_a_disk_that_cannot_be_wiped_ends_the_run(cluster: Cluster) -> None:
     cluster.nodes["n1"].is_wipeable = False
     with pytest.raises(ClusterError, match="n1 cannot remove"):
-        await cluster.stage().wipe("n1")
+        await breaking(cluster.stage(), "wipe n1").__aenter__()
 
 
 async def test_two_cuts_that_begin_at_once_are_two(cluster: Cluster) -> None:
@@ -162,13 +162,13 @@ async def test_two_cuts_that_begin_at_once_are_two(cluster: Cluster) -> None:
     both = asyncio.Barrier(2)
 
     async def cut(source: str) -> None:
-        async with stage.cut(one_way([source], ["n3"]), CutKind.STALL, source):
+        async with breaking(stage, f"cut {source} n3 --one-way --how stall"):
             await both.wait()
 
     async with asyncio.timeout(5), asyncio.TaskGroup() as group:
         for source in ("n1", "n2"):
             group.create_task(cut(source))
-    assert sorted(fault.said for fault in stage.faults) == ["n1, stalled", "n2, stalled"]
+    assert sorted(fault.targets for fault in stage.faults) == [("n1->n3",), ("n2->n3",)]
     assert names(stage) == ["broken", "healed"]
 
 
@@ -178,7 +178,7 @@ async def test_two_cuts_that_begin_at_once_are_two(cluster: Cluster) -> None:
 async def settles(stage: TrialContext) -> bool:
     """Whether the nodes know by now whom they reach."""
     before, eyes = len(stage.marks), cluster_of(stage).observer
-    asking, looks = asyncio.ensure_future(stage.noticed()), eyes.looks
+    asking, looks = asyncio.ensure_future(stage.wait_until_noticed()), eyes.looks
 
     async def looked_at_or_done() -> bool:
         return asking.done() or eyes.looks >= looks + 10
@@ -193,14 +193,14 @@ async def settles(stage: TrialContext) -> bool:
 
 
 def cluster_of(stage: TrialContext) -> Cluster:
-    lab: object = stage.lab
+    lab: object = stage.deployment
     assert isinstance(lab, Cluster)
     return lab
 
 
 async def test_a_cut_is_noticed_when_both_sides_take_the_other_for_down(cluster: Cluster) -> None:
     stage = cluster.stage()
-    async with stage.cut(SIDES, CutKind.DROP, "n1 | n2 n3"):
+    async with breaking(stage, "cut"):
         assert not await settles(stage)
         cluster.divided("n1 n2", "n3")
         assert not await settles(stage)
@@ -213,7 +213,7 @@ async def test_a_cut_is_noticed_when_both_sides_take_the_other_for_down(cluster:
 
 async def test_whom_a_node_does_not_reach_one_way_it_does_not_reach(cluster: Cluster) -> None:
     stage = cluster.stage()
-    async with stage.cut(one_way(["n1"], ["n2"]), CutKind.DROP, "n1 to n2"):
+    async with breaking(stage, "cut n1 n2 --one-way"):
         assert not await settles(stage)
         cluster.observer.opinions |= {"n1": {"n1", "n3"}, "n2": {"n2", "n3"}}
         assert await settles(stage)
@@ -221,7 +221,7 @@ async def test_whom_a_node_does_not_reach_one_way_it_does_not_reach(cluster: Clu
 
 async def test_who_gets_every_answer_is_reached_whatever_else_is_lost(cluster: Cluster) -> None:
     stage = cluster.stage()
-    async with stage.cut(replies_only(one_way(["n2"], ["n1"])), CutKind.DROP, "n2 is mute to n1"):
+    async with breaking(stage, "cut n2 n1 --one-way --only replies"):
         assert not await settles(stage)
         cluster.observer.opinions["n1"] = {"n1", "n3"}  # n2 has answers from n1
         assert await settles(stage)
@@ -252,11 +252,11 @@ async def test_a_node_that_serves_and_does_not_answer_is_waited_for(cluster: Clu
 async def test_if_the_nodes_never_notice_the_run_ends(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(context, "NOTICED_S_MAX", 0.01)
+    monkeypatch.setattr(cluster.cluster, "wait_s_max", 0.01)
     stage = cluster.stage()
-    with pytest.raises(ClusterError, match=r"after 0\.01 s the nodes do not know"):
-        async with stage.cut(SIDES, CutKind.REFUSE, "n1 | n2 n3"):
-            await stage.noticed()
+    with pytest.raises(ClusterError, match=r"after 0\.01 s n1 believes that n2 is up"):
+        async with breaking(stage, "cut"):
+            await stage.wait_until_noticed()
     assert names(stage) == ["broken", "healed"]
 
 
@@ -365,7 +365,7 @@ async def test_the_one_who_waits_is_told_what_is_going_on(cluster: Cluster) -> N
 
 async def test_an_edge_lasts_from_before_the_work_to_after_it(cluster: Cluster) -> None:
     stage = cluster.stage()
-    async with stage.paused("n1"):
+    async with breaking(stage, "paused"):
         pass
     assert stage.faults[0].began == TimeBounds(from_s=1.0, until_s=2.0)
 
@@ -374,16 +374,16 @@ async def test_an_edge_lasts_from_before_the_work_to_after_it(cluster: Cluster) 
 
 
 async def test_nodes_that_die_together_start_together(cluster):
-    async with cluster.stage().broken(Killed(nodes=("n1", "n2"), wiped=True)) as said:
-        assert said == "n1 killed and n2 killed"
-    assert cluster.done == ["n1 killed", "n2 killed", "n1 wiped", "n1 started", "n2 started"]
+    async with breaking(cluster.stage(), "kill n1,n2"):
+        assert cluster.done == ["n1 killed", "n2 killed"]
+    assert cluster.done[2:] == ["n1 started", "n2 started"]
 
 
 async def test_a_node_that_does_not_come_back_keeps_no_other_from_it(cluster):
     stage = cluster.stage()
     cluster.nodes["n1"].comes_back = False
     with pytest.raises(NodeLost, match="n1 cannot open its store"):
-        async with stage.killed("n1", "n2"):
+        async with breaking(stage, "kill n1,n2"):
             pass
     assert stage.serving == ("n2", "n3")
 
@@ -392,21 +392,21 @@ async def test_a_crash_is_not_hidden_by_the_next_kill(cluster):
     stage = cluster.stage()
     cluster.nodes["n1"].state = "died"
     with pytest.raises(NodeLost, match="n1 exited by itself"):
-        async with stage.killed("n1"):
+        async with breaking(stage, "killed"):
             pass
 
 
 @pytest.mark.parametrize(
     ("fault", "done"),
     [
-        (Paused(node="n2"), ["n2 paused", "n2 resumed"]),
-        (Cut(ways=SIDES, kind=CutKind.DROP, said="n1 | n2 n3"), ["cut 0", "cut 0 healed"]),
+        (Fault.parse("pause n2"), ["n2 paused", "n2 resumed"]),
+        (Fault.parse("cut n1 n2"), ["links: n1>n2 n2>n1", "links: healed"]),
     ],
 )
 async def test_a_plan_is_played_load_first_and_faults_in_their_time(cluster, fault, done):
     stage = cluster.stage()
     stage.plan = dataclasses.replace(
-        stage.plan, calm_s=0.0, after_s=0.0, faults=(Scheduled(fault=fault, lasts_s=0.0),)
+        stage.plan, calm_s=0.0, after_s=0.0, faults=(ScheduledFault(fault, lasts_s=0.0),)
     )
     begun = []
 
@@ -414,6 +414,60 @@ async def test_a_plan_is_played_load_first_and_faults_in_their_time(cluster, fau
         begun.append((what, len(cluster.done)))
 
     await play(stage, then=then)
-    assert [one.partition(":")[0] for one in cluster.done] == done
+    assert cluster.done == done
     assert begun == [(fault, 1)]
     assert names(stage)[0] == "warm"
+
+
+async def play_faults(cluster, *faults):
+    stage = cluster.stage()
+    stage.plan = dataclasses.replace(stage.plan, calm_s=0.0, after_s=0.0, faults=faults)
+    await play(stage)
+    return stage
+
+
+async def test_faults_with_the_same_times_begin_and_end_together(cluster):
+    words = "kill n1", "pause n3", "kill n2", "delay n1 n2", "delay n2 n3"
+    stage = await play_faults(cluster, *(ScheduledFault(Fault.parse(one), 0.0) for one in words))
+    assert sorted(fault.kind for fault in stage.faults) == ["kill", "kill", "latency", "pause"]
+    assert max(one.began.until_s for one in stage.faults) < min(
+        one.ended.from_s for one in stage.faults
+    )
+
+
+async def test_a_fault_of_nodes_waits_for_a_restart_that_was_planned_before_it(cluster):
+    start = cluster.nodes["n1"].start
+
+    async def start_late():
+        await asyncio.sleep(0.05)
+        await start()
+
+    cluster.nodes["n1"].start = start_late
+    first, second = (ScheduledFault(Fault.of("kill", f"n{n}"), 0.0, at_s=n / 1e3) for n in (1, 2))
+    await play_faults(cluster, first, second)
+    assert cluster.done == ["n1 killed", "n1 started", "n2 killed", "n2 started"]
+
+
+@pytest.mark.parametrize("what", ["paused", "clock_off"])
+async def test_a_crash_is_not_hidden_by_the_end_of_a_fault(cluster, what):
+    async with breaking(cluster.stage(), what):
+        cluster.nodes["n1"].state = "died"
+    assert cluster.nodes["n1"].state == "died"
+
+
+async def test_a_node_stays_down_until_its_last_fault_has_ended(cluster):
+    await cluster.cluster.inject(Fault.parse("kill n1"), "first")
+    await cluster.cluster.inject(Fault.parse("wipe n1"), "second")
+    await cluster.cluster.heal("first")
+    assert cluster.done == ["n1 killed", "n1 wiped"]
+    await cluster.cluster.heal("second")
+    assert cluster.done[2:] == ["n1 started"]
+
+
+@pytest.mark.parametrize(
+    ("words", "remedy"), [("lose-replies n1", "fixture"), ("power-cut n1", "experiment file")]
+)
+async def test_a_fault_that_the_nodes_cannot_suffer_names_those_that_can(cluster, words, remedy):
+    with pytest.raises(SettingError, match=remedy):
+        await cluster.cluster.inject(Fault.parse(words))
+    assert not list(cluster.cluster.faults)

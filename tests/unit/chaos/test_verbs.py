@@ -4,12 +4,16 @@ import re
 from pathlib import Path
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from chaos.errors import SettingError
 from chaos.faults import links
-from chaos.faults.fault import VERBS, FaultSpec
-from chaos.faults.links import CutKind, Direction, Link, Stream
-from chaos.faults.plans import ClockOff, Killed, Paused
+from chaos.faults.active import ActiveFaults
+from chaos.faults.fault import Fault
+from chaos.faults.kinds import KINDS, OPTIONS
+from chaos.faults.links import Direction, Link, Stream
+from chaos.faults.methods import FaultMethods
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 FORMS = [
@@ -24,25 +28,44 @@ FORMS = [
     ("lose-replies n1", 'lose_replies("n1")', "replies are lost"),
     ("clock n1 +30", 'clock("n1", offset_s=30)', "30 s ahead"),
     ("clock n1 -0.5", 'clock("n1", offset_s=-0.5)', "0.5 s behind"),
+    (
+        "cut n1 n2 --only replies --how stall",
+        'cut("n1", "n2", only="replies", how="stall")',
+        "stalled",
+    ),
+    ("ring n1,n2,n3,n4", 'ring("n1,n2,n3,n4")', "neighbours"),
+    (
+        "delay n1 n2 n3 --ms 9 --jitter-ms 2",
+        'delay("n1", "n2", "n3", delay_ms=9, jitter_ms=2)',
+        "9±2 ms",
+    ),
+    ("throttle n1 --kb-per-s 5", 'throttle("n1", kb_per_s=5)', "5 kB/s"),
+    ("slice n1 --one-way --bytes 3", 'slice("n1", one_way=True, size_bytes=3)', "from n1"),
+    ("tear n1 n2 --bytes 60", 'tear("n1", "n2", size_bytes=60)', "60 bytes"),
+    ("reset-links n1", 'reset_links("n1")', "reset"),
+    ("power-cut n1,n2", 'power_cut("n1,n2")', "n1 and n2 are without power"),
+    ("wipe n1", 'wipe("n1")', "its disk is wiped"),
+    ("fill-disk n1,n2", 'fill_disk("n1,n2")', "the disks of n1 and n2 are full"),
+    ("old-disk n1", 'old_disk("n1")', "rolled back"),
 ]
 
 
 @pytest.mark.parametrize(("words", "call", "said"), FORMS)
 def test_a_fault_is_printed_as_it_was_written_and_as_a_call(words, call, said):
-    fault = FaultSpec.parse(words)
+    fault = Fault.parse(words)
     assert (str(fault), fault.call) == (words, call)
     assert said in fault.sentence
 
 
 def test_every_verb_has_an_example_above():
-    assert {words.split()[0] for words, _, _ in FORMS} == set(VERBS)
+    assert {words.split()[0] for words, _, _ in FORMS} == set(KINDS)
 
 
 def test_the_manual_gives_each_verb_with_its_call():
-    page = (Path(__file__).parents[3] / "docs/reference/faults.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/faults.md").read_text().split("##")[0]
     rows = re.findall(r"^\| `(.+?)` \| `(.+?)` \|", page, re.M)
-    assert [FaultSpec.parse(words).call for words, _ in rows] == [call for _, call in rows]
-    assert {words.split()[0] for words, _ in rows} == set(VERBS)
+    assert [Fault.parse(words).call for words, _ in rows] == [call for _, call in rows]
+    assert {words.split()[0] for words, _ in rows} == set(KINDS)
 
 
 @pytest.mark.parametrize(
@@ -56,7 +79,7 @@ def test_the_manual_gives_each_verb_with_its_call():
     ],
 )
 def test_other_spellings_mean_the_same(loose, words):
-    assert FaultSpec.parse(loose).among(NODES) == FaultSpec.parse(words)
+    assert Fault.parse(loose).among(NODES) == Fault.parse(words)
 
 
 @pytest.mark.parametrize(
@@ -76,29 +99,67 @@ def test_other_spellings_mean_the_same(loose, words):
         ("delay n1 --ms 9999", "5000"),
         ("clock n1", r"\+30"),
         ("clock n1 nan", "86400"),
+        ("ring n1,n2", "4 nodes"),
+        ("cut n1 n2 --how slowly", "refuse or drop or stall"),
+        ("delay n1 --ms 5 --jitter-ms 6", "vary"),
+        ("throttle n1 --kb-per-s 0", "from 1"),
     ],
 )
 def test_a_mistake_is_named(words, named):
     with pytest.raises(SettingError, match=named):
-        FaultSpec.parse(words).among(NODES)
+        Fault.parse(words).among(NODES)
 
 
-def plans(words, **more):
-    return FaultSpec.parse(words).plans(NODES, **more)
+@pytest.mark.parametrize(
+    ("words", "directions"),
+    [
+        ("split n1,n2", links.split([NODES[:2], NODES[2:]])),
+        ("cut n1 n2 --one-way", {Direction("n1", "n2")}),
+        ("delay n1", links.split([NODES[:1], NODES[1:]])),
+        ("tear n1 n2 --one-way --only replies", {Direction("n1", "n2", "replies")}),
+        ("ring n1,n2,n3,n4,n5", links.majorities_ring(NODES)),
+        ("lose-replies n2", {Direction("n2", "c1", "replies")}),
+        ("kill n1", set()),
+    ],
+)
+def test_a_fault_affects_these_directions(words, directions):
+    assert Fault.parse(words).directions(NODES, ["c1"]) == directions
 
 
-def test_faults_of_links_become_the_plans_of_the_lab():
-    [split] = plans("split n1,n2", kind=CutKind.STALL)
-    assert (split.ways, split.kind) == (links.split([NODES[:2], NODES[2:]]), CutKind.STALL)
-    assert plans("cut n1 n2 --one-way")[0].ways == {Direction("n1", "n2")}
-    [delay] = plans("delay n1 --ms 9")
-    assert len(delay.toxics) == 8
-    assert all(links.latency(way, 9) in delay.toxics[Link("n3", "n1")] for way in Stream)
-    [lost] = plans("lose-replies n2", clients=["c1"])
-    assert lost.toxics == {Link("c1", "n2"): [links.reset_peer(Stream.DOWNSTREAM)]}
+@pytest.mark.parametrize("stream", list(Stream))
+def test_a_fault_can_affect_a_single_stream(stream):
+    [direction] = Fault.on_stream("delay", Link("n1", "n2"), stream).directions(NODES)
+    assert direction.streams == ((Link("n1", "n2"), stream),)
 
 
-def test_faults_of_nodes_become_the_plans_of_the_lab():
-    assert plans("kill n1,n2") == (Killed(nodes=("n1", "n2")),)
-    assert plans("pause n1,n2") == (Paused(node="n1"), Paused(node="n2"))
-    assert plans("clock n1 -3") == (ClockOff(node="n1", offset_s=-3),)
+class Recorder(FaultMethods):
+    def fault(self, words):
+        return words
+
+
+@pytest.mark.parametrize("words", [words for words, _, _ in FORMS])
+def test_the_printed_call_makes_the_fault(words):
+    fault = Fault.parse(words)
+    assert eval(f"fixture.{fault.call}", {"fixture": Recorder()}) == fault
+
+
+WORDS = [*KINDS, *(one.flag for one in OPTIONS.values()), *NODES, "n1,n2", "0", "7", "-1", "stall"]
+
+
+@given(
+    st.sampled_from([*KINDS]), st.lists(st.sampled_from(WORDS) | st.text(max_size=3), max_size=5)
+)
+def test_any_words_are_refused_or_are_a_fault_that_reads_back(kind, words):
+    try:
+        fault = Fault.parse(" ".join([kind, *words])).among(NODES)
+    except SettingError:
+        return
+    faults = ActiveFaults()
+    faults.begin(None, fault, NODES, ["c1"])
+    assert (
+        faults.link_effect(links.all_links(NODES, ["c1"])).links
+        or not fault.is_of_links
+        or fault.has_no_effect
+    )
+    assert Fault.parse(str(fault)) == fault
+    assert "{" not in fault.sentence

@@ -1,26 +1,25 @@
-"""The lab's view of a store: its links, its start, its processes, and where clients reach it."""
+"""The servers of one trial: how they start, where clients reach them, and how they are read."""
 
-import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Operation, TimeBounds
+from chaos.checkers.recordings.recording import Operation
+from chaos.clusters.cluster import Cluster
 from chaos.clusters.observer import ObjectKey, Observer
-from chaos.clusters.proxies.mesh import NodePorts, Route
-from chaos.errors import PowerError
+from chaos.clusters.proxies.mesh import Mesh, NodePorts, Route
+from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.errors import MeshError
+from chaos.experiments.trial.last_reads import read_all
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
-from chaos.faults.links import CutKind, Direction, Link, LinkEffect
+from chaos.faults.links import Link
 from chaos.workloads.clients.lab_client import History
 from chaos.workloads.clients.redis import Servers
-from dynamo.core.ids import Address, NodeId
+from dynamo.core.ids import Address
 from dynamo.credentials import NO_LOGIN
-from dynamo.local.node_process import NodeProcess
-from dynamo.local.server_process import ServerProcess
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,70 +37,47 @@ class Wiring:
     secure: bool = False
 
 
-class Links(Protocol):
-    """The part of `Mesh` that a trial uses. `Mesh` documents each method."""
-
-    links: frozenset[Link]
-
-    @property
-    def node_links(self) -> frozenset[Link]: ...
-    @property
-    def client_links(self) -> frozenset[Link]: ...
-    def dialled(self, link: Link) -> Address: ...
-    def url(self, client: str, node: NodeId, scheme: str = "http") -> str: ...
-    async def cut(self, name: str, ways: Iterable[Direction], kind: CutKind) -> TimeBounds: ...
-    async def apply(self, name: str, effect: LinkEffect) -> TimeBounds: ...
-    async def heal(self, name: str) -> TimeBounds: ...
-    async def link_bytes(self) -> dict[str, int]: ...
-
-
-class Store(ABC):
-    """The servers of one trial. Every server and every client dials every server at a proxy.
+class Deployment(ABC):
+    """The servers of one trial. The attributes are set by `start`.
 
     Attributes:
-        ports: of each server, behind its proxies.
-        routes: the links that are unlike the others.
-        mesh: the links; set before the start.
-        processes: all servers, by name. They can be killed and paused.
-        nodes: those that are nodes of dynamo. Their disks, clocks and members can be changed too.
-        observer: sees into the `nodes`, past the proxies.
+        cluster: all servers, to be broken.
+        nodes: the names of those that are nodes of dynamo.
+        observer: sees into the `nodes`, past the faults of links.
         login: the arguments with which clients log in.
+        directory: has a directory with the log of each server.
     """
 
-    mesh: Links
+    cluster: Cluster
 
-    def __init__(self, plan: TrialPlan, directory: Path, wiring: Wiring) -> None:
-        self.ports: list[NodePorts] = []
-        self.routes: dict[Link, Route] = {}
-        self.processes: dict[str, ServerProcess] = {}
-        self.nodes: dict[str, NodeProcess] = {}
+    def __init__(self, plan: TrialPlan, directory: Path, clock_s: Callable[[], float]) -> None:
+        self.nodes: tuple[str, ...] = ()
         self.observer = Observer({})
         self.login = NO_LOGIN
+        self.directory = directory
         self._plan = plan
-        self._directory = directory
-        self._wiring = wiring
-
-    @classmethod  # noqa: B027 - few need it
-    def require(cls, wiring: Wiring) -> None:
-        """Raise `SettingError` if it cannot run here, or not with this wiring."""
+        self._clock_s = clock_s
 
     @abstractmethod
-    async def start(self, put_away: AsyncExitStack) -> None:
-        """Start all servers, and wait until they replicate. `put_away` stops them.
+    async def start(self, cleanup: AsyncExitStack) -> None:
+        """Start all servers, and wait until they replicate. `cleanup` stops them.
 
         Raises:
             DynamoError: one does not start.
         """
 
     @abstractmethod
+    def address_of(self, link: Link) -> Address:
+        """The address that a client dials to reach a server."""
+
+    @abstractmethod
     def redis_servers(self, client: ClientPlan) -> Servers:
         """What a client must know to use the Redis protocol."""
 
-    @abstractmethod
     async def has_converged(self, nodes: Sequence[str]) -> bool:
         """Whether the servers agree again. Of the `nodes`, only these are asked."""
+        return await self.observer.all_equal(nodes)
 
-    @abstractmethod
     async def read_all(
         self,
         places: Mapping[ObjectKey, ConsistencyMode],
@@ -109,20 +85,58 @@ class Store(ABC):
         history: History,
         timeout_s: float,
     ) -> tuple[Operation, ...]:
-        """Read each object in its mode, past the proxies. Returns failed attempts too."""
+        """Read each object in its mode, past the faults of links. Returns failed attempts too."""
+        urls, once = {node: self.cluster.url(node) for node in nodes}, self._plan.light_sampling
+        return await read_all(places, urls, history, timeout_s, self.login, once=once)
 
-    async def settles(self, within_s: float) -> bool:
+    async def wait_for_moves(self, within_s: float) -> bool:
         """Wait until no data moves between servers. Returns False after `within_s`."""
         return True
 
-    async def wipe(self, node: str) -> None:
-        """Delete the data of a node that is down. Raises `StartupError` if that fails."""
-        await asyncio.to_thread(self.nodes[node].wipe)
+    async def wait_for_checkpoint(self, node: str, within_s: float) -> bool:
+        """Wait until a node writes to the file of its store. Returns False after `within_s`."""
+        return False
 
-    def lose_unsynced(self, node: str) -> int:
-        """Undo a dead node's unsynced writes. Returns the number of files that changed.
+    async def count_link_bytes(self) -> Mapping[str, int]:
+        """As `Mesh.link_bytes`; empty if that is not known."""
+        return {}
 
-        Raises:
-            PowerError: nobody watched what it synced.
-        """
-        raise PowerError(f"the plan does not say that the power of {node} may fail")
+
+class ProxiedDeployment(Deployment):
+    """Real servers. Every server and every client dials every server at a proxy."""
+
+    def __init__(
+        self,
+        plan: TrialPlan,
+        directory: Path,
+        clock_s: Callable[[], float],
+        api: Api,
+        wiring: Wiring,
+    ) -> None:
+        super().__init__(plan, directory, clock_s)
+        self._api = api
+        self._wiring = wiring
+
+    @classmethod
+    def require(cls, wiring: Wiring) -> None:
+        """Raise `SettingError` if it cannot run here, or not with this wiring."""
+
+    async def _start_proxies(
+        self, cleanup: AsyncExitStack, ports: Sequence[NodePorts], routes: Mapping[Link, Route]
+    ) -> None:
+        clients, bypassed = [client.name for client in self._plan.clients], self._wiring.bypassed
+        self._mesh = Mesh(
+            self._api, ports, clients, clock_s=self._clock_s, bypassed=bypassed, routes=routes
+        )
+        if self._plan.direct:
+            self._mesh.bypassed = self._mesh.links
+        await cleanup.enter_async_context(self._mesh)
+
+    def address_of(self, link: Link) -> Address:
+        return self._mesh.dialled(link)
+
+    async def count_link_bytes(self) -> Mapping[str, int]:
+        try:
+            return await self._mesh.link_bytes()
+        except MeshError:
+            return {}  # a sample without them is better than none

@@ -8,25 +8,24 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from chaos.checkers.recordings.modes import BUCKET_TYPES, Conflicts, ConsistencyMode, N
-from chaos.checkers.recordings.recording import Operation, in_region, region_of
+from chaos.checkers.recordings.modes import BUCKET_TYPES, Conflicts, N
+from chaos.checkers.recordings.recording import in_region, region_of
 from chaos.clusters.host.ports import HOST, free_base_port, free_ports
-from chaos.clusters.observer import ObjectKey, Observer
-from chaos.clusters.proxies.mesh import NodePorts
-from chaos.clusters.real.disks import data_dir
-from chaos.clusters.real.power_cut import roll_back, watched
+from chaos.clusters.observer import Observer
+from chaos.clusters.proxies.mesh import NodePorts, Route
+from chaos.clusters.real import disks
+from chaos.clusters.real.cluster import RealCluster
+from chaos.clusters.real.power_cut import watched
 from chaos.errors import SettingError
-from chaos.experiments.trial.deployments.deployment import Store, Wiring
-from chaos.experiments.trial.last_reads import read_all
+from chaos.experiments.trial.deployments.deployment import ProxiedDeployment
 from chaos.experiments.trial.plan import PARTITIONS, ClientPlan, TrialPlan
 from chaos.faults.links import Link
-from chaos.workloads.clients.lab_client import History
 from chaos.workloads.clients.redis import MASTER_NAME, Servers
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import ConfigError, StartupError
 from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
-from dynamo.local.node_process import COMMAND
+from dynamo.local.node_process import NodeProcess
 from dynamo.settings import Settings
 
 NODE: Final[Mapping[str, object]] = {
@@ -47,35 +46,46 @@ CLUSTER: Final[Mapping[str, object]] = {
 }
 
 
-class Cluster(Store):
+class DynamoNodes(ProxiedDeployment):
     """The nodes of a plan: one cluster, or one for each region that their names begin with."""
 
-    def __init__(self, plan: TrialPlan, directory: Path, wiring: Wiring) -> None:
-        super().__init__(plan, directory, wiring)
+    async def start(self, cleanup: AsyncExitStack) -> None:
+        plan, command = self._plan, self._wiring.node_command or disks.NODE_COMMAND
         self._base_port = free_base_port(len(plan.nodes))
         has_redis = any(mode.conflicts is Conflicts.REDIS for mode in plan.modes)
         redis_ports = free_ports(len(plan.nodes)) if has_redis else ()
         self._redis_ports = dict(zip(plan.nodes, redis_ports, strict=False))
-        for port, node in enumerate(plan.nodes, start=self._base_port):
-            for_clients = self._redis_ports[node] if plan.redis_only else port
-            self.ports.append(NodePorts(NodeId(node), port + RPC_PORT_OFFSET, for_clients))
+        ports = [
+            NodePorts(
+                NodeId(node),
+                port + RPC_PORT_OFFSET,
+                self._redis_ports[node] if plan.redis_only else port,
+            )
+            for port, node in enumerate(plan.nodes, start=self._base_port)
+        ]
+        await self._start_proxies(cleanup, ports, self._routes())
+        copies = None
+        if any(each.fault.kind == "power-cut" for each in plan.faults):
+            copies = Path(cleanup.enter_context(TemporaryDirectory(prefix="disks-")))
+            command = watched(command, self.directory, copies)
         self._clusters: dict[str, LocalCluster] = {}
-        self._copies: Path | None = None
-
-    async def start(self, put_away: AsyncExitStack) -> None:
-        plan, command = self._plan, self._wiring.node_command or COMMAND
-        if plan.power_may_fail:
-            self._copies = Path(put_away.enter_context(TemporaryDirectory(prefix="disks-")))
-            command = watched(command, self._directory, self._copies)
+        self._processes: dict[str, NodeProcess] = {}
         for region in dict.fromkeys(map(region_of, plan.nodes)):
-            cluster = await put_away.enter_async_context(self._cluster(region, command))
+            local = await cleanup.enter_async_context(self._cluster(region, command))
             if plan.newcomers:
-                await cluster.add(plan.newcomers, partial(dataclasses.replace, join="ask"))
-            self._clusters[region], self.login = cluster, cluster.credentials
-            self.nodes |= {in_region(region, name): node for name, node in cluster.nodes.items()}
-        self.processes |= self.nodes
-        urls = {name: node.url for name, node in self.nodes.items()}
-        self.observer = await put_away.enter_async_context(Observer(urls, self.login))
+                await local.add(plan.newcomers, partial(dataclasses.replace, join="ask"))
+            self._clusters[region], self.login = local, local.credentials
+            self._processes |= {in_region(region, name): one for name, one in local.nodes.items()}
+        urls = {name: node.url for name, node in self._processes.items()}
+        self.observer = await cleanup.enter_async_context(Observer(urls, self.login))
+        self.nodes = tuple(urls)
+        self.cluster = RealCluster(
+            lambda: self._processes, self._mesh, self.observer, self._clock_s, synced_copies=copies
+        )
+
+    def _routes(self) -> Mapping[Link, Route]:
+        """The links that are unlike the others."""
+        return {}
 
     def _cluster(self, region: str, command: Sequence[str]) -> LocalCluster:
         plan = self._plan
@@ -84,14 +94,14 @@ class Cluster(Store):
         def adjust(config: NodeConfig) -> NodeConfig:
             name = in_region(region, config.node_id)
             peers = {
-                NodeId(other.rpartition(".")[2]): self.mesh.dialled(Link(name, other))
+                NodeId(other.rpartition(".")[2]): self.address_of(Link(name, other))
                 for other in names
                 if other != name
             }
             return dataclasses.replace(config, peer_addresses=peers, **self._own(name))  # type: ignore[arg-type]
 
         return LocalCluster(
-            self._directory / region,
+            self.directory / region,
             nodes=len(names) - plan.newcomers,
             base_port=self._base_port + plan.nodes.index(names[0]),
             shared=settings_of(plan),
@@ -108,27 +118,13 @@ class Cluster(Store):
     def redis_servers(self, client: ClientPlan) -> Servers:
         addresses = {node: Address(HOST, port) for node, port in self._redis_ports.items()}
         if self._plan.redis_only:
-            addresses = {node: self.mesh.dialled(Link(client.name, node)) for node in addresses}
+            addresses = {node: self.address_of(Link(client.name, node)) for node in addresses}
         announced = {port: node for node, port in self._redis_ports.items()}
         return Servers(
             addresses=addresses, sentinels=client.nodes, announced=announced, login=self.login
         )
 
-    async def has_converged(self, nodes: Sequence[str]) -> bool:
-        return await self.observer.all_equal(nodes)
-
-    async def read_all(
-        self,
-        places: Mapping[ObjectKey, ConsistencyMode],
-        nodes: Sequence[str],
-        history: History,
-        timeout_s: float,
-    ) -> tuple[Operation, ...]:
-        urls = {node: self.nodes[node].url for node in nodes}
-        once = self._plan.frugal
-        return await read_all(places, urls, history, timeout_s, self.login, once=once)
-
-    async def settles(self, within_s: float) -> bool:
+    async def wait_for_moves(self, within_s: float) -> bool:
         try:
             for cluster in self._clusters.values():
                 await cluster.settled(within_s)
@@ -136,10 +132,8 @@ class Cluster(Store):
             return False
         return True
 
-    def lose_unsynced(self, node: str) -> int:
-        if self._copies is None:
-            return super().lose_unsynced(node)
-        return len(roll_back(data_dir(self.nodes[node]), self._copies))
+    async def wait_for_checkpoint(self, node: str, within_s: float) -> bool:
+        return await disks.store_written(self._processes[node], within_s)
 
 
 def settings_of(plan: TrialPlan) -> Settings:

@@ -3,10 +3,9 @@
 A region's card names the proxies that lead to it, so the link can be cut like any other.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from itertools import permutations
-from pathlib import Path
 from typing import Final
 
 from chaos.checkers.recordings.modes import Conflicts
@@ -16,8 +15,7 @@ from chaos.clusters.host.waiting import until
 from chaos.clusters.proxies.mesh import Route
 from chaos.errors import ClusterError, SettingError
 from chaos.experiments.trial.deployments.deployment import Wiring
-from chaos.experiments.trial.deployments.dynamo_nodes import Cluster
-from chaos.experiments.trial.plan import TrialPlan
+from chaos.experiments.trial.deployments.dynamo_nodes import DynamoNodes
 from chaos.faults.links import Link, Stream, all_links, disturb_each, latency
 from dynamo.errors import DynamoError
 from dynamo.local.regions import admin_of
@@ -30,18 +28,18 @@ _WAIT_S: Final = 10.0
 """Each wait needs a comparison of its own, which takes a second or more."""
 
 
-class Regions(Cluster):
+class LinkedRegions(DynamoNodes):
     """Two regions. A client is in the region of the first node that it asks.
 
     The plan's parameter `claims` says which region decides those of Redis clients.
     """
 
-    def __init__(self, plan: TrialPlan, directory: Path, wiring: Wiring) -> None:
-        super().__init__(plan, directory, wiring)
-        self._link_ports = dict(zip(plan.nodes, free_ports(len(plan.nodes)), strict=True))
-        self.routes = {
+    def _routes(self) -> Mapping[Link, Route]:
+        nodes = self._plan.nodes
+        self._link_ports = dict(zip(nodes, free_ports(len(nodes)), strict=True))
+        return {
             link: Route(self._link_ports[link.target])
-            for link in all_links(plan.nodes)
+            for link in all_links(nodes)
             if region_of(link.source) != region_of(link.target)
         }
 
@@ -53,16 +51,16 @@ class Regions(Cluster):
     def _own(self, node: str) -> dict[str, object]:
         return {"link_port": self._link_ports[node], **super()._own(node)}
 
-    async def start(self, put_away: AsyncExitStack) -> None:
-        self._directory.mkdir(mode=0o700)
-        await super().start(put_away)
+    async def start(self, cleanup: AsyncExitStack) -> None:
+        self.directory.mkdir(mode=0o700)
+        await super().start(cleanup)
         homes = {client.name: client.nodes[0] for client in self._plan.clients}
         far = {
             link: [latency(stream, DELAY_MS) for stream in Stream]
-            for link in self.mesh.links
+            for link in self._mesh.links
             if region_of(homes.get(link.source, link.source)) != region_of(link.target)
         }
-        await self.mesh.apply("distance", disturb_each("distance", far))
+        await self._mesh.apply("distance", disturb_each("distance", far))
         await self._link()
         for cluster in self._clusters.values():
             async with admin_of(cluster) as client:
@@ -76,7 +74,7 @@ class Regions(Cluster):
         cards = {}
         for name, other in permutations(self._clusters, 2):
             links = zip(self.nodes_of(other), self.nodes_of(name), strict=True)
-            addresses = [str(self.mesh.dialled(Link(*link))) for link in links]
+            addresses = [str(self._mesh.dialled(Link(*link))) for link in links]
             async with admin_of(self._clusters[name]) as client:
                 cards[other] = await client.regions.card(name, addresses)
         for name, card in cards.items():

@@ -20,9 +20,10 @@ from chaos.clusters.host.waiting import until
 from chaos.clusters.observer import ObjectKey
 from chaos.clusters.proxies.mesh import NodePorts, Route
 from chaos.clusters.proxies.toxiproxy.server import TIED
+from chaos.clusters.real.cluster import RealCluster
 from chaos.errors import ClusterError, SettingError
-from chaos.experiments.trial.deployments.deployment import Store, Wiring
-from chaos.experiments.trial.plan import ClientPlan, TrialPlan
+from chaos.experiments.trial.deployments.deployment import ProxiedDeployment, Wiring
+from chaos.experiments.trial.plan import ClientPlan
 from chaos.faults.links import Link, all_links
 from chaos.workloads.clients.lab_client import History, LabClient
 from chaos.workloads.clients.redis import MASTER_NAME, CommandError, RedisClient, Servers, Word
@@ -89,33 +90,33 @@ class _Server(ServerProcess):
         return await _ask(self.port, "PING") == "PONG"
 
 
-class RedisWithSentinel(Store):
+class RedisWithSentinel(ProxiedDeployment):
     """The plan's `node` has the servers' settings, and its parameter `wait` the clients' WAIT."""
-
-    def __init__(self, plan: TrialPlan, directory: Path, wiring: Wiring) -> None:
-        super().__init__(plan, directory, wiring)
-        self._own = dict(zip(plan.nodes, free_ports(len(plan.nodes)), strict=True))
-        self._announced = dict(zip(plan.nodes, free_ports(len(plan.nodes)), strict=True))
-        self._hosts = {name: f"127.0.0.{last}" for last, name in enumerate(plan.nodes, start=2)}
-        self.ports = [NodePorts(NodeId(name), port, port) for name, port in self._own.items()]
-        self.routes = {
-            Link(source, target): Route(
-                self._own[target], Address(self._hosts[source], self._announced[target])
-            )
-            for source, target in all_links(plan.nodes)
-        }
 
     @classmethod
     def require(cls, wiring: Wiring) -> None:
         program()
 
-    async def start(self, put_away: AsyncExitStack) -> None:
+    async def start(self, cleanup: AsyncExitStack) -> None:
+        nodes, servers = self._plan.nodes, dict[str, _Server]()
+        self._own = dict(zip(nodes, free_ports(len(nodes)), strict=True))
+        self._announced = dict(zip(nodes, free_ports(len(nodes)), strict=True))
+        self._hosts = {name: f"127.0.0.{last}" for last, name in enumerate(nodes, start=2)}
+        ports = [NodePorts(NodeId(name), port, port) for name, port in self._own.items()]
+        routes = {
+            Link(source, target): Route(
+                self._own[target], Address(self._hosts[source], self._announced[target])
+            )
+            for source, target in all_links(nodes)
+        }
+        await self._start_proxies(cleanup, ports, routes)
+        self.cluster = RealCluster(lambda: servers, self._mesh, self.observer, self._clock_s)
         # A Sentinel that starts before the replicas are there would find them only 10 s later.
         for names, is_ready in ((SERVERS, self._replicate), (SENTINELS, self._know_all)):
             for name in names:
-                server = _Server(name, self._directory / name, self._own[name], self._lines(name))
-                self.processes[name] = server
-                put_away.push_async_callback(server.kill)
+                server = _Server(name, self.directory / name, self._own[name], self._lines(name))
+                servers[name] = server
+                cleanup.push_async_callback(server.kill)
                 await server.start()
                 await server.ready()
             if not await until(is_ready, within_s=_ACQUAINTED_S_MAX):
@@ -151,7 +152,7 @@ class RedisWithSentinel(Store):
 
     def redis_servers(self, client: ClientPlan) -> Servers:
         return self._servers(
-            {name: self.mesh.dialled(Link(client.name, name)) for name in self._own},
+            {name: self.address_of(Link(client.name, name)) for name in self._own},
             int(str(self._plan.parameters.get("wait", 0))),
         )
 

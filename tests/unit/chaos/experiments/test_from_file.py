@@ -8,7 +8,6 @@ from chaos.cli import main
 from chaos.errors import SettingError
 from chaos.experiments.file_format import TEMPLATE
 from chaos.experiments.runner.files import read_experiment
-from chaos.faults.plans import Killed, Paused
 
 SPLIT = '"split n1,n2 n3,n4,n5"'
 
@@ -48,7 +47,8 @@ def test_sides_and_captions_follow_from_the_faults(read):
 def test_nodes_that_are_killed_together_restart_together(read):
     more = '[[faults]]\nfault = "pause n3"\n[[faults]]\nfault = "kill n2"\n'
     faults = plan_of(read(TEMPLATE.replace(SPLIT, '"kill n1"') + more)).faults
-    assert [each.fault for each in faults] == [Killed(nodes=("n1", "n2")), Paused(node="n3")]
+    assert [str(each.fault) for each in faults] == ["kill n1", "pause n3", "kill n2"]
+    assert len({(each.at_s, each.lasts_s) for each in faults}) == 1
 
 
 def test_clients_avoid_dead_nodes_unless_their_side_has_no_other(read):

@@ -32,8 +32,8 @@ def concluded(*, changes: float = 0.0, known: bool = True) -> Findings:
         )
     ]
     trials = []
-    for name, (ways, _) in SHAPES.items():
-        told.head["faults"] = (fault("cut", 10.0, 42.0, *map(str, ways)),)
+    for name, (cut, _) in SHAPES.items():
+        told.head["faults"] = (fault("cut", 10.0, 42.0, *map(str, cut.directions(NODES))),)
         trials.append(named(told.trial(), name))
     return NoGlobalMajority().conclude(recording(*trials))
 

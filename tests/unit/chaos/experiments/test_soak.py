@@ -8,7 +8,6 @@ from chaos.experiments.catalogue.index import named
 from chaos.experiments.catalogue.soak import RECOVERED, Soak, recovered
 from chaos.experiments.catalogue.soak_plan import ROUND_S
 from chaos.faults.links import CutKind
-from chaos.faults.plans import Cut
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 from tests.unit.chaos.experiments.recordings import recording
 
@@ -77,7 +76,7 @@ def test_a_soak_is_repeated_as_it_was_typed(duration_s: float, rounds: int) -> N
 def test_links_are_cut_as_the_one_who_asks_wants_it() -> None:
     def kinds(*cuts: str) -> set[CutKind]:
         faults = [each.fault for plan in Soak(240).trials(cuts, 3) for each in plan.faults]
-        return {fault.kind for fault in faults if isinstance(fault, Cut)}
+        return {fault.how for fault in faults if fault.how}
 
     assert kinds("stall") == {CutKind.STALL}
     assert kinds("stall", "drop") == {CutKind.STALL, CutKind.DROP}

@@ -1,7 +1,5 @@
 """What a soak draws: the same from the same seed, within bounds, and in time all that there is."""
 
-import sys
-from collections import Counter
 from itertools import pairwise
 
 from hypothesis import given
@@ -17,19 +15,10 @@ from chaos.experiments.catalogue.soak_plan import (
     draw,
 )
 from chaos.experiments.trial.plan import NODES
-from chaos.faults.links import CutKind, Link, cut
-from chaos.faults.plans import (
-    ClockOff,
-    Cut,
-    DiskFull,
-    Disturbed,
-    Idle,
-    Killed,
-    Moment,
-    OldDisk,
-    Paused,
-    Scheduled,
-)
+from chaos.faults.active import ActiveFaults
+from chaos.faults.kinds import KINDS, Scope
+from chaos.faults.links import CutKind, Link
+from chaos.faults.schedule import KillTrigger, ScheduledFault
 from chaos.workloads.write_once import Once
 from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
@@ -45,18 +34,13 @@ def rounds_of(seeds_: range, duration_s: float = 60.0) -> list[Round]:
     return [drawn for seed in seeds_ for drawn in draw(seed, duration_s, CLIENTS)]
 
 
-def faults_of(rounds: list[Round]) -> list[Scheduled]:
+def faults_of(rounds: list[Round]) -> list[ScheduledFault]:
     return [each for drawn in rounds for each in drawn.faults]
 
 
-def down(each: Scheduled) -> tuple[str, ...]:
+def down(each: ScheduledFault) -> tuple[str, ...]:
     """The nodes whose process a fault is about."""
-    match each.fault:
-        case Killed(nodes=nodes):
-            return nodes
-        case Paused(node=node) | ClockOff(node=node) | OldDisk(node=node):
-            return (node,)
-    return ()
+    return () if each.fault.is_of_links or each.fault.kind == "fill-disk" else each.fault.nodes
 
 
 @given(seeds, durations_s)
@@ -88,11 +72,7 @@ def test_at_most_two_members_are_down_at_once_or_else_all(seed: int, duration_s:
 @given(seeds, durations_s)
 def test_no_round_can_lose_all_copies_of_a_write(seed: int, duration_s: float) -> None:
     for drawn in draw(seed, duration_s, CLIENTS):
-        wipes = [
-            h
-            for h in drawn.faults
-            if isinstance(h.fault, OldDisk) or getattr(h.fault, "wiped", False)
-        ]
+        wipes = [each for each in drawn.faults if each.fault.kind in ("wipe", "old-disk")]
         assert len(wipes) <= 1
         if wipes:
             assert len(down(wipes[0])) == 1
@@ -104,12 +84,11 @@ def test_no_round_can_lose_all_copies_of_a_write(seed: int, duration_s: float) -
 def test_every_cut_and_disturbance_can_be_made(seed: int) -> None:
     for drawn in draw(seed, 120, CLIENTS):
         for each in drawn.faults:
-            if isinstance(each.fault, Cut):
-                assert cut(each.fault.ways, each.fault.kind, LINKS).links
-            elif isinstance(each.fault, Disturbed):
-                assert each.fault.toxics
-                assert each.fault.toxics.keys() <= LINKS
-                assert all(each.fault.toxics.values())
+            faults = ActiveFaults()
+            faults.begin(
+                None, each.fault, NODES if each.fault.is_of_links else [*NODES, SPARE], CLIENTS
+            )
+            assert bool(faults.link_effect(LINKS).links) == each.fault.is_of_links
 
 
 @given(seeds)
@@ -131,47 +110,35 @@ def test_settings_are_some_that_nodes_take(seed: int) -> None:
 def test_in_time_everything_is_drawn() -> None:
     rounds = rounds_of(range(100))
     faults = faults_of(rounds)
-    kinds = Counter(type(each.fault) for each in faults)
-    assert set(kinds) | {DiskFull} == {
-        Cut,
-        Disturbed,
-        Killed,
-        Paused,
-        ClockOff,
-        OldDisk,
-        Idle,
-        DiskFull,
-    }
-    assert (DiskFull in kinds) == (sys.platform == "linux")
-    assert {each.fault.moment for each in faults if isinstance(each.fault, Killed)} == set(Moment)
-    assert {type(each.fault) for each in faults if down(each) == (SPARE,)} == {Killed, Paused}
+    never = {"split", "lose-replies", "power-cut"}  # a `cut` and a `reset-links` do the first two
+    assert {each.fault.kind for each in faults} == KINDS.keys() - never
+    assert any(drawn.load_pauses_s for drawn in rounds)
+    assert {each.trigger for each in faults} == set(KillTrigger)
+    assert {each.fault.kind for each in faults if down(each) == (SPARE,)} == {"kill", "pause"}
     assert any(drawn.change and drawn.change.leave for drawn in rounds)
     assert {flow.mode.n for drawn in rounds for flow in drawn.load} == {1, 2, 3}
-    assert {each.fault.kind for each in faults if isinstance(each.fault, Cut)} == set(CutKind)
-    disturbances = {each.fault.kind for each in faults if isinstance(each.fault, Disturbed)}
-    assert disturbances == {"latency", "bandwidth", "torn", "reset"}
-    assert any(isinstance(each.fault, Killed) and each.fault.wiped for each in faults)
-    assert any(isinstance(each.fault, Killed) and len(each.fault.nodes) == 2 for each in faults)
+    assert {each.fault.how for each in faults if each.fault.scope is Scope.CUT} == set(CutKind)
+    assert any(each.fault.kind == "kill" and len(each.fault.nodes) == 2 for each in faults)
     features = [flow for flows in FEATURES.values() for flow in flows]
     flows = [flow for drawn in rounds for flow in drawn.load]
     assert {flow.workload for flow in flows} == {
         each.workload for each in (*WORKLOADS.values(), *features)
     } | {Once}
     assert {flow.make().bucket for flow in features} <= {flow.make().bucket for flow in flows}
-    assert any(isinstance(each.fault, Paused) and each.lasts_s < 1 for each in faults)
+    assert any(each.fault.kind == "pause" and each.lasts_s < 1 for each in faults)
 
 
 @given(seeds, st.sampled_from(CutKind))
 def test_links_are_cut_in_the_ways_that_are_asked_for(seed: int, way: CutKind) -> None:
     faults = faults_of([*draw(seed, 60, CLIENTS, [way])])
-    assert {each.fault.kind for each in faults if isinstance(each.fault, Cut)} == {way}
+    assert {each.fault.how for each in faults if each.fault.scope is Scope.CUT} == {way}
 
 
 def test_a_round_leaves_most_out() -> None:
     """Swarms: what is always there hides what only happens without it."""
     rounds = rounds_of(range(100))
     without_cuts_of_nodes = [r for r in rounds if not any(map(down, r.faults))]
-    undisturbed = [r for r in rounds if not any(isinstance(h.fault, Disturbed) for h in r.faults)]
+    undisturbed = [r for r in rounds if not any(h.fault.scope is Scope.TRAFFIC for h in r.faults)]
     assert 5 < len(without_cuts_of_nodes) < 50
     assert 5 < len(undisturbed) < 50
 

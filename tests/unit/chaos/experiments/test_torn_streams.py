@@ -97,8 +97,11 @@ def test_each_turn_concerns_half_of_the_links_and_kinds_are_evenly_many() -> Non
     of_clients = [Link("c1", node) for node in NODES]
     drawn = [*turns(Random(1), among, of_clients)]
     assert len(drawn) == TURNS
-    assert {len(turn.toxics) for turn in drawn} == {len(among) // 2 + len(of_clients) // 2}
-    assert Counter(turn.kind for turn in drawn) == {"torn": 6, "reset": 3}
+    for turn in drawn:
+        directions = {one for fault in turn for one in fault.directions(NODES, ["c1"])}
+        hit = {link for one in directions for link, _ in one.streams}
+        assert len(hit) == len(among) // 2 + len(of_clients) // 2
+    assert Counter(turn[0].kind for turn in drawn) == {"tear": 3, "slice": 3, "reset-links": 3}
 
 
 def test_the_same_seed_draws_the_same_turns() -> None:

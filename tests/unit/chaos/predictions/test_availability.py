@@ -16,9 +16,10 @@ from chaos.checkers.predictions.availability import (
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
-from chaos.faults.links import CutKind, Direction, one_way, replies_only, requests_only
+from chaos.faults.links import CutKind, Direction, one_way
 from tests.unit.chaos.checkers.by_hand import ByHand
 from tests.unit.chaos.checkers.histories import NODES, Told, fault
+from tests.unit.chaos.directions import replies_only, requests_only
 
 
 def within(*sides):

@@ -3,11 +3,12 @@
 import pytest
 
 from chaos.errors import SettingError
-from chaos.faults.fault import VERBS, FaultSpec
-from chaos.faults.generator import draw
+from chaos.faults.fault import Fault
+from chaos.faults.kinds import KINDS
 from chaos.faults.shrinking import shrink
 from chaos.simulation.requests import SeenRequest
 from chaos.testing.search.cases import Case, FaultInterval, parse_replay
+from chaos.testing.search.drawing import draw_case
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 
@@ -22,36 +23,36 @@ WORK = [request("n1" if at % 4 < 2 else "n3", at, is_write=at % 2 == 1) for at i
 
 
 def case(text):
-    return parse_replay(f"0: {text}")[0]
+    return parse_replay(f"0: {text}")[0].faults
 
 
-@pytest.mark.parametrize("nodes", [NODES[:3], NODES])
+@pytest.mark.parametrize("nodes", [NODES[:4], NODES])
 def test_every_drawn_case_can_be_made_and_replayed(nodes):
-    cases = [draw(seed, WORK, nodes, VERBS) for seed in range(200)]
-    assert {fault.spec.verb for one in cases for fault in one.faults} == {*VERBS}
+    cases = [draw_case(seed, WORK, nodes, KINDS) for seed in range(200)]
+    assert {fault.fault.kind for one in cases for fault in one.faults} == {*KINDS}
     for one in cases:
         assert parse_replay(f"{one} #00ff") == (one, "00ff")
-        assert all(fault.spec.among(nodes) == fault.spec for fault in one.faults)
+        assert all(fault.fault.among(nodes) == fault.fault for fault in one.faults)
 
 
 def test_faults_are_aimed_at_the_requests():
-    faults = [fault for seed in range(200) for fault in draw(seed, WORK, NODES, VERBS).faults]
-    lost = [fault for fault in faults if fault.spec.verb == "lose-replies"]
-    assert all(WORK[one.at - 1].is_write for one in lost)
-    assert all(one.spec.nodes == (WORK[one.at - 1].node,) for one in lost)
-    sides = [fault.spec.groups[0] for fault in faults if fault.spec.verb == "split"]
+    faults = [fault for seed in range(200) for fault in draw_case(seed, WORK, NODES, KINDS).faults]
+    lost = [fault for fault in faults if fault.fault.kind == "lose-replies"]
+    assert all(WORK[one.at_request - 1].is_write for one in lost)
+    assert all(one.fault.nodes == (WORK[one.at_request - 1].node,) for one in lost)
+    sides = [fault.fault.groups[0] for fault in faults if fault.fault.kind == "split"]
     assert sum(("n1" in side) != ("n3" in side) for side in sides) > 0.7 * len(sides)
-    assert any(fault.at == 0 for fault in faults)
+    assert any(fault.at_request == 0 for fault in faults)
 
 
 def test_only_the_allowed_verbs_are_drawn():
-    cases = [draw(seed, WORK, NODES, ["kill"]) for seed in range(20)]
-    assert {fault.spec.verb for one in cases for fault in one.faults} == {"kill"}
+    cases = [draw_case(seed, WORK, NODES, ["kill"]) for seed in range(20)]
+    assert {fault.fault.kind for one in cases for fault in one.faults} == {"kill"}
 
 
 def test_shrinking_keeps_only_what_the_failure_needs():
     def fails(one):
-        return any("n2" in fault.spec.nodes and fault.lasts_s >= 0.3 for fault in one.faults)
+        return any("n2" in fault.fault.nodes and fault.lasts_s >= 0.3 for fault in one)
 
     drawn = case("pause n1 at 1 for 5s; kill n2,n3,n4 at 4 for 8s; clock n5 +30 at 6 for 2s")
     assert shrink(drawn, fails) == case("kill n2 at 4 for 0.5s")
@@ -59,7 +60,7 @@ def test_shrinking_keeps_only_what_the_failure_needs():
 
 def test_shrinking_keeps_two_faults_that_only_fail_together():
     drawn = case("pause n1 at 1 for 5s; kill n2 at 4 for 8s; clock n5 +30 at 6 for 2s")
-    shrunk = shrink(drawn, lambda one: {f.spec.verb for f in one.faults} >= {"pause", "clock"})
+    shrunk = shrink(drawn, lambda one: {f.fault.kind for f in one} >= {"pause", "clock"})
     assert shrunk == case("pause n1 at 1 for 0.01s; clock n5 +30 at 6 for 0.01s")
 
 
@@ -77,7 +78,7 @@ def test_shrinking_keeps_two_faults_that_only_fail_together():
     ],
 )
 def test_a_request_meets_a_fault_of_its_time_and_its_nodes(fault, sent_s, meets):
-    assert FaultInterval(FaultSpec.parse(fault), 1.0, 2.0).meets(request(sent_s=sent_s)) is meets
+    assert FaultInterval(Fault.parse(fault), 1.0, 2.0).meets(request(sent_s=sent_s)) is meets
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,283 @@
+"""The one interface for breaking a cluster, whether its nodes are real or simulated.
+
+    await cluster.inject(Fault.parse("split n1,n2"), key)
+    await cluster.wait_until_noticed()
+    ...
+    await cluster.heal(key)
+    await cluster.wait_for_handoff()
+
+The active faults are the wanted state, and `apply` makes links and nodes match them. So faults can
+overlap and end in any order: a node that two faults have killed starts when both have ended.
+"""
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import ClassVar, Final
+
+from chaos.checkers.recordings.recording import TimeBounds, region_of
+from chaos.clusters.cluster_state import ClusterState
+from chaos.clusters.host.waiting import until
+from chaos.errors import ClusterError, NodeLost, SettingError
+from chaos.faults.active import ActiveFaults
+from chaos.faults.fault import Fault
+from chaos.faults.kinds import Scope
+from chaos.faults.links import LinkEffect, all_links
+from dynamo.errors import DynamoError
+from dynamo.local.server_process import ProcessState
+
+FILES_ROLLED_BACK: Final = "files that a power cut took something from"
+OLD_DISKS_REFUSED: Final = "old disks on which a node refused to run"
+
+_REFUSAL_S_MAX: Final = 4.0
+"""How long a node may go on running on an old disk, once it answers."""
+
+NodeFaults = Mapping[str, Fault]
+"""The faults of one node, by kind."""
+
+
+class Cluster(ABC):
+    """Running nodes, and the faults that they suffer.
+
+    Attributes:
+        faults: what is to be broken. Whoever changes it calls `apply`.
+        clients: the names of the clients whose links can be broken.
+        counts: what faults have done, by `FILES_ROLLED_BACK` and `OLD_DISKS_REFUSED`.
+    """
+
+    wait_s_max: ClassVar[float]
+    """The longest wait for the nodes to notice a change, or to repair its damage."""
+
+    def __init__(self, clients: Sequence[str], clock_s: Callable[[], float]) -> None:
+        self.faults = ActiveFaults()
+        self.clients = clients
+        self.counts = Counter[str]()
+        self._clock_s = clock_s
+        self._applied: dict[str, NodeFaults] = {}
+        self._requested: dict[str, NodeFaults] = {}
+        self._node_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
+
+    def begin(self, fault: Fault, key: object = None) -> None:
+        """Add a fault to `faults`, as `ActiveFaults.begin` does, without applying it yet.
+
+        Raises:
+            SettingError: the fault is invalid, or these nodes cannot suffer it.
+        """
+        fault = fault.among(self.nodes, self.clients)
+        if reason := self.why_impossible(fault):
+            raise SettingError(f"`{fault}` is not possible here: {reason}")
+        self.faults.begin(key, fault, self.nodes, self.clients)
+
+    async def inject(self, fault: Fault, key: object = None) -> TimeBounds:
+        """Begin a fault, which `heal(key)` ends. Raises as `begin` and `apply` do."""
+        self.begin(fault, key)
+        return await self.apply()
+
+    async def heal(self, key: object) -> TimeBounds:
+        """End a fault. Raises as `apply` does."""
+        self.faults.undo(key)
+        return await self.apply()
+
+    async def recover(self) -> None:
+        """End all faults, start all nodes, and wait until all replicas are equal."""
+        self.faults.end()
+        await self.apply(also=self.nodes)
+        await self.wait_for_handoff()
+        await self.wait_until_equal()
+
+    async def apply(self, also: Collection[str] = ()) -> TimeBounds:
+        """Make the links and nodes match `faults`. Returns when that took effect.
+
+        It sets the nodes whose faults have changed since the last call, and those in `also`, which
+        starts them if they have exited by themselves. Calls may overlap.
+
+        Raises:
+            NodeLost: a node does not come back.
+            MeshError, ClusterError: a link or a disk cannot be changed.
+        """
+        from_s = self._clock_s()
+        wanted = {node: self.faults.on_node(node) for node in self.nodes}
+        changed = [n for n in wanted if n in also or wanted[n] != self._requested.get(n, {})]
+        self._requested = dict(wanted)
+        link_bounds = await self._apply_to_links()
+        if not changed:
+            return link_bounds or TimeBounds(from_s=from_s, until_s=self._clock_s())
+        changes = (self._apply_to_node(node, revives=node in also) for node in changed)
+        failures = await asyncio.gather(*changes, return_exceptions=True)
+        await self._apply_to_links()
+        for failure in filter(None, failures):
+            raise failure
+        return TimeBounds(from_s=from_s, until_s=self._clock_s())
+
+    async def _apply_to_links(self) -> TimeBounds | None:
+        dead = [node for node, faults in self._applied.items() if _are_deadly(faults)]
+        effect = self.faults.link_effect(all_links(self.nodes, self.clients))
+        return await self._set_links(effect, dead)
+
+    async def _apply_to_node(self, node: str, *, revives: bool) -> None:
+        async with self._node_locks[node]:
+            before, wanted = self._applied.get(node, {}), self.faults.on_node(node)
+            if self.state_of(node) is ProcessState.DIED and not (revives or _are_deadly(wanted)):
+                return  # a restart would hide the crash
+            self._applied[node] = wanted
+            if "old-disk" in wanted.keys() - before.keys():
+                await self._take_snapshot(node)
+            elif "old-disk" in before.keys() - wanted.keys():
+                await self._try_old_disk(node)
+            if _are_deadly(wanted):
+                await self._kill(node, loses_power="power-cut" in wanted.keys() - before.keys())
+            if "wipe" in wanted.keys() - before.keys():
+                await self._wipe(node)
+            if (clock := wanted.get("clock")) != before.get("clock"):
+                await self._set_clock(node, clock.offset_s if clock else 0.0)
+            if not _are_deadly(wanted):
+                await self._start(node)
+                self._set_disk(node, wanted)
+                self._set_paused(node, is_paused="pause" in wanted)
+
+    async def _try_old_disk(self, node: str) -> None:
+        """The node should exit on its snapshot. Then its disk is emptied, as the manual says."""
+
+        async def has_exited() -> bool:
+            return self.state_of(node) is ProcessState.DIED
+
+        await self._kill(node, loses_power=False)
+        await self._restore_snapshot(node)
+        with suppress(NodeLost):
+            await self._start(node)
+        self.counts[OLD_DISKS_REFUSED] += await until(has_exited, within_s=_REFUSAL_S_MAX)
+        await self._kill(node, loses_power=False)
+        await self._wipe(node)
+
+    # -- waits; each raises `ClusterError` after `wait_s_max` --------------------------------------
+
+    def state(self) -> ClusterState:
+        """The state of each node, and the active faults."""
+        nodes = {node: (self.url(node), self.state_of(node)) for node in self.nodes}
+        return ClusterState.of(nodes, self.faults)
+
+    async def wait_until_noticed(self) -> None:
+        """Wait until the failure detector of every node agrees with the active faults."""
+
+        async def why_unnoticed() -> str:
+            state = self.state()
+            for node, shown in state.nodes.items():
+                if shown.state == ProcessState.STARTING:
+                    return f"{node} is still starting"
+            for node in state.serving:
+                up = await self._ask_peers_up(node)
+                for other in (one for one in state.nodes if region_of(one) == region_of(node)):
+                    if state.expects_up(node, other) not in (None, other in up):
+                        return f"{node} believes that {other} is {'up' if other in up else 'down'}"
+            return ""
+
+        await self._wait_until_clear(why_unnoticed)
+
+    async def wait_for_handoff(self) -> None:
+        """Like `wait_until_noticed`, and then until all hints for reachable nodes are delivered."""
+
+        async def why_undelivered() -> str:
+            state = self.state()
+            for holder in state.serving:
+                for target in await self._ask_hint_targets(holder):
+                    if state.expects_up(holder, target):
+                        return f"{holder} still holds hints for {target}"
+            return ""
+
+        await self.wait_until_noticed()
+        await self._wait_until_clear(why_undelivered)
+
+    async def wait_until_equal(self) -> None:
+        """Wait until all replicas are equal."""
+        await self._wait_until_clear(self._why_replicas_differ)
+
+    async def _wait_until_clear(self, why_not_yet: Callable[[], Awaitable[str]]) -> None:
+        reason = "the nodes do not answer"
+
+        async def is_clear() -> bool:
+            nonlocal reason
+            try:
+                reason = await why_not_yet()
+            except DynamoError as error:
+                reason = str(error)
+            return not reason
+
+        if not await until(is_clear, within_s=self.wait_s_max):
+            raise ClusterError(f"the change is made, but after {self.wait_s_max:g} s {reason}")
+
+    # -- what real and simulated nodes do differently ----------------------------------------------
+
+    @property
+    @abstractmethod
+    def nodes(self) -> Sequence[str]:
+        """The names of all nodes, running or not."""
+
+    @abstractmethod
+    def url(self, node: str) -> str:
+        """The node's own address, past any fault of links."""
+
+    @abstractmethod
+    def state_of(self, node: str) -> ProcessState:
+        """What the node's process is doing."""
+
+    @abstractmethod
+    def describe_exit(self, node: str) -> str:
+        """Why a node has exited by itself."""
+
+    @abstractmethod
+    def why_impossible(self, fault: Fault) -> str:
+        """Why these nodes cannot suffer a fault, and what can; "" if they can."""
+
+    @abstractmethod
+    async def _set_links(self, effect: LinkEffect, dead: Collection[str]) -> TimeBounds | None:
+        """Give the links this effect, and no other. `dead` nodes refuse clients' connections."""
+
+    @abstractmethod
+    async def _start(self, node: str) -> None:
+        """Start the node unless it runs, and wait until it serves. Raises `NodeLost`."""
+
+    @abstractmethod
+    async def _kill(self, node: str, *, loses_power: bool) -> None:
+        """Kill the node if it runs."""
+
+    @abstractmethod
+    def _set_paused(self, node: str, *, is_paused: bool) -> None:
+        """Pause or resume a running node."""
+
+    @abstractmethod
+    async def _set_clock(self, node: str, offset_s: float) -> None:
+        """Set the node's clock. This may stop the node."""
+
+    @abstractmethod
+    def _set_disk(self, node: str, faults: NodeFaults) -> None:
+        """Give the disk of a running node those of the faults that concern it, and no other."""
+
+    @abstractmethod
+    async def _wipe(self, node: str) -> None:
+        """Empty the disk of a dead node."""
+
+    @abstractmethod
+    async def _take_snapshot(self, node: str) -> None:
+        """Copy the node's disk."""
+
+    @abstractmethod
+    async def _restore_snapshot(self, node: str) -> None:
+        """Replace the disk of a dead node by its copy."""
+
+    @abstractmethod
+    async def _ask_peers_up(self, node: str) -> Collection[str]:
+        """The nodes that a node takes to be up, itself included."""
+
+    @abstractmethod
+    async def _ask_hint_targets(self, node: str) -> Collection[str]:
+        """The nodes for which a node holds hints."""
+
+    @abstractmethod
+    async def _why_replicas_differ(self) -> str:
+        """A reason to wait; "" if all replicas are equal."""
+
+
+def _are_deadly(faults: NodeFaults) -> bool:
+    return any(one.scope is Scope.PROCESS and one.kind != "pause" for one in faults.values())

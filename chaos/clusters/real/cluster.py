@@ -1,0 +1,140 @@
+"""The `Cluster` of real processes, whose links lead through proxies."""
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import cast
+
+from chaos.checkers.recordings.recording import TimeBounds
+from chaos.clusters.cluster import FILES_ROLLED_BACK, Cluster, NodeFaults
+from chaos.clusters.observer import Observer
+from chaos.clusters.proxies.mesh import Mesh
+from chaos.clusters.real import disks, logs
+from chaos.clusters.real.power_cut import roll_back
+from chaos.errors import ClusterError, NodeLost
+from chaos.faults.fault import Fault
+from chaos.faults.kinds import Scope
+from chaos.faults.links import LinkEffect
+from dynamo.errors import StartupError
+from dynamo.local.node_process import NodeProcess
+from dynamo.local.server_process import ProcessState, ServerProcess
+
+
+class RealCluster(Cluster):
+    """Servers on this machine. Those of another store suffer no faults of disks and clocks."""
+
+    wait_s_max = 30.0  # two seconds is usual
+
+    def __init__(
+        self,
+        processes: Callable[[], Mapping[str, ServerProcess]],
+        mesh: Mesh,
+        observer: Observer,
+        clock_s: Callable[[], float],
+        *,
+        synced_copies: Path | None = None,
+    ) -> None:
+        """`processes` gives the servers by name; `synced_copies` is as in `power_cut.py`."""
+        super().__init__(sorted({link.source for link in mesh.client_links}), clock_s)
+        self._processes = processes
+        self._mesh = mesh
+        self._observer = observer
+        self._synced_copies = synced_copies
+        self._effect = LinkEffect()
+        self._with_disk_faults = set[str]()
+
+    @property
+    def nodes(self) -> Sequence[str]:
+        return list(self._processes())
+
+    def url(self, node: str) -> str:
+        return self._processes()[node].url
+
+    def state_of(self, node: str) -> ProcessState:
+        return self._processes()[node].state
+
+    def describe_exit(self, node: str) -> str:
+        return logs.exit_of(self._processes()[node])
+
+    def why_impossible(self, fault: Fault) -> str:
+        if fault.kind == "lose-replies" and not self.clients:
+            return "the clients reach these nodes directly, and lose no replies; use a fixture"
+        return why_not_real(fault, tracks_syncs=self._synced_copies is not None)
+
+    def _node(self, node: str) -> NodeProcess:
+        return cast("NodeProcess", self._processes()[node])
+
+    async def _set_links(self, effect: LinkEffect, dead: Collection[str]) -> TimeBounds | None:
+        # A proxy would accept the connection. A refusal tells a client that nothing was sent.
+        to_dead = {link for link in self._mesh.client_links if link.target in dead}
+        effect = replace(effect, refused=effect.refused | to_dead)
+        if effect == self._effect:
+            return None
+        self._effect = effect
+        return await self._mesh.apply("faults", effect)
+
+    async def _start(self, node: str) -> None:
+        process = self._processes()[node]
+        try:
+            if process.pid is None:
+                await process.start()
+            if process.state is ProcessState.STARTING:
+                await process.ready()
+        except StartupError as error:
+            why = logs.exit_of(process) if process.state is ProcessState.DIED else error
+            raise NodeLost(f"a node did not come back: {why}") from error
+
+    async def _kill(self, node: str, *, loses_power: bool) -> None:
+        await self._processes()[node].kill()
+        if loses_power and self._synced_copies:
+            data_dir = disks.data_dir(self._node(node))
+            files = await asyncio.to_thread(roll_back, data_dir, self._synced_copies)
+            self.counts[FILES_ROLLED_BACK] += len(files)
+
+    def _set_paused(self, node: str, *, is_paused: bool) -> None:
+        process = self._processes()[node]
+        if is_paused != (process.state is ProcessState.PAUSED):
+            (process.pause if is_paused else process.resume)()
+
+    async def _set_clock(self, node: str, offset_s: float) -> None:
+        await self._node(node).stop()  # a node reads the offset only when it starts
+        self._node(node).reconfigure(lambda config: replace(config, clock_offset_s=float(offset_s)))
+
+    def _set_disk(self, node: str, faults: NodeFaults) -> None:
+        if any(fault.scope is Scope.DISK for fault in faults.values()):
+            self._with_disk_faults.add(node)
+        if node in self._with_disk_faults:
+            disks.set_faults(self._node(node), is_full="fill-disk" in faults)
+
+    async def _wipe(self, node: str) -> None:
+        try:
+            await asyncio.to_thread(self._node(node).wipe)
+        except StartupError as error:
+            raise ClusterError(f"a disk is not empty: {error}") from error
+
+    async def _take_snapshot(self, node: str) -> None:
+        await disks.take_snapshot(self._node(node))
+
+    async def _restore_snapshot(self, node: str) -> None:
+        await self._wipe(node)
+        disks.restore_snapshot(self._node(node))
+
+    async def _ask_peers_up(self, node: str) -> Collection[str]:
+        return await self._observer.up(node)
+
+    async def _ask_hint_targets(self, node: str) -> Collection[str]:
+        return await self._observer.hints(node)
+
+    async def _why_replicas_differ(self) -> str:
+        return "" if await self._observer.all_equal(self.state().serving) else "replicas differ"
+
+
+def why_not_real(fault: Fault, *, tracks_syncs: bool) -> str:
+    """Why real nodes cannot suffer a fault; "" if they can."""
+    if fault.kind == "power-cut" and not tracks_syncs:
+        return (
+            "only the nodes of an experiment are started so that their syncs are tracked; use an"
+            " experiment file, or the fixture dynamo_simulation"
+        )
+    return ""

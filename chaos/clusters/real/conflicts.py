@@ -1,0 +1,51 @@
+"""Finds the keys that have siblings, for the report of a heal."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from typing import Final
+
+from dynamo.client.client import Client
+from dynamo.client.reports import parse_report
+from dynamo.core.reports.bucket_types import TypeList, TypeStatus
+from dynamo.core.reports.wording import pluralize
+from dynamo.errors import DynamoError
+
+LOAD_BUCKET: Final = "demo-load"
+"""The bucket for the demo page's generated load. Conflicts in it are not reported."""
+
+_CONFLICT_SEARCH_S_MAX: Final = 5.0
+_NAMED_MAX: Final = 5
+
+
+async def describe_conflicts(client: Client) -> str:
+    """A sentence that names the keys with siblings, and says if not all keys could be read."""
+    named, count, is_complete = list[str](), 0, False
+    with suppress(TimeoutError, DynamoError):
+        async with asyncio.timeout(_CONFLICT_SEARCH_S_MAX):
+            async for key in _keys_in_conflict(client):
+                named, count = sorted([*named, key])[:_NAMED_MAX], count + 1
+        is_complete = True
+    sentence = f"{pluralize(count, 'key is', 'keys are') if count else 'No key is'} in conflict"
+    if not is_complete:
+        sentence += f" among those that could be read within {_CONFLICT_SEARCH_S_MAX:g} s"
+    more = " and others" if count > len(named) else ""
+    return f"{sentence}: {', '.join(named)}{more}." if count else f"{sentence}."
+
+
+async def _keys_in_conflict(client: Client) -> AsyncIterator[str]:
+    for listed in parse_report(await client.bucket_types(), TypeList).types:
+        status = parse_report(await client.bucket_type(listed.name), TypeStatus)
+        if not status.active or status.props.get("datatype"):
+            continue
+        prefix = "" if listed.name == "default" else f"{listed.name}/"
+        async for name in client.list_buckets(bucket_type=listed.name):
+            if prefix + name == LOAD_BUCKET:
+                continue
+            bucket = client.bucket(name, bucket_type=listed.name)
+            keys = [key async for key in bucket.list_keys(sloppy_quorum=False)]
+            async for key, found in bucket.get_each(keys):
+                if isinstance(found, DynamoError):
+                    raise found
+                if len(found.siblings) > 1:
+                    yield repr(f"{prefix}{name}/{key}"[:80])[1:-1]

@@ -1,0 +1,163 @@
+"""The `Cluster` of simulated nodes.
+
+The simulated network is configured from the same toxics as Toxiproxy, so a fault of links acts
+alike on real and on simulated nodes.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from chaos.clusters.cluster import Cluster, NodeFaults
+from chaos.errors import NodeLost
+from chaos.faults import links
+from chaos.faults.fault import Fault
+from chaos.faults.links import LinkEffect, Stream, Toxic, ToxicKind
+from chaos.simulation import front_ends
+from chaos.simulation.links import Cut
+from chaos.simulation.world import Machine, World, until
+from dynamo.core.ids import NodeId
+from dynamo.local.server_process import ProcessState
+
+_JOIN_S_MAX: Final = 5.0
+"""How long a start waits for its node to serve. One that is cut off may need much longer."""
+
+
+def why_not_simulated(fault: Fault) -> str:
+    """Why simulated nodes cannot suffer a fault; "" if they can."""
+    toxic = fault.make_toxic(Stream.UPSTREAM)
+    if toxic is None or toxic.kind is ToxicKind.LATENCY or toxic == links.reset_peer(toxic.stream):
+        return ""
+    return "the simulated network only cuts, delays and resets at once; use real nodes"
+
+
+class SimulatedCluster(Cluster):
+    """The nodes of a simulated world. It looks into them, which costs no requests."""
+
+    wait_s_max = 120.0
+
+    def __init__(
+        self, world: World, clients: Sequence[str] = (), clock_s: Callable[[], float] | None = None
+    ) -> None:
+        super().__init__(clients, clock_s or world.loop.time)
+        self._world = world
+        self._effect = LinkEffect()
+        self._snapshots: dict[str, Callable[[], None]] = {}
+        self._jitter = world.rng("jitter")
+
+    @property
+    def nodes(self) -> Sequence[str]:
+        return self._world.names
+
+    def url(self, node: str) -> str:
+        return front_ends.url(node)
+
+    def state_of(self, node: str) -> ProcessState:
+        machine = self._machine(node)
+        if machine.process is None:
+            return ProcessState.STOPPED
+        if machine.gave_up is not None:
+            return ProcessState.DIED
+        if machine.frozen:
+            return ProcessState.PAUSED
+        return ProcessState.SERVING if machine.serving else ProcessState.STARTING
+
+    def describe_exit(self, node: str) -> str:
+        return f"{node} exited by itself: {self._machine(node).gave_up}"
+
+    def why_impossible(self, fault: Fault) -> str:
+        return why_not_simulated(fault)
+
+    def count_delivered_hints(self) -> int:
+        """How many hints the running nodes have delivered."""
+        return sum(node.stores.hints.counts.delivered for node in self._world.running())
+
+    def _machine(self, node: str) -> Machine:
+        return self._world.machines[NodeId(node)]
+
+    async def _set_links(self, effect: LinkEffect, dead: Collection[str]) -> None:
+        before, self._effect = self._effect, effect
+        for link in sorted(before.links | effect.links):
+            state = links.state(link, [effect])
+            if state == links.state(link, [before]):
+                continue
+            self._world.trace.note(f"{link} has {sorted(state.toxics)}")
+            for which, stream in zip(Stream, self._world.network.streams(*link), strict=True):
+                toxics = [toxic for toxic in state.toxics.values() if toxic.stream is which]
+                delays = [t for t in toxics if t.kind is ToxicKind.LATENCY and not t.is_stall]
+                stream.delay_s = partial(self._draw_delay_s, delays) if delays else None
+                stream.resets = any(toxic.kind is ToxicKind.RESET_PEER for toxic in toxics)
+                self._world.network.cut_stream(
+                    stream, _cut(toxics) if state.enabled else Cut.REFUSE
+                )
+
+    def _draw_delay_s(self, delays: Sequence[Toxic]) -> float:
+        draw = self._jitter.uniform
+        each = (toxic.attributes for toxic in delays)
+        return sum(one["latency"] + draw(-one["jitter"], one["jitter"]) for one in each) / 1000
+
+    async def _start(self, node: str) -> None:
+        if self.state_of(node) not in (ProcessState.STOPPED, ProcessState.DIED):
+            return
+        await self._kill(node, loses_power=False)
+        await self._world.start(node)
+        with suppress(TimeoutError):
+            await until(lambda: self.state_of(node) != ProcessState.STARTING, within_s=_JOIN_S_MAX)
+        if self.state_of(node) is ProcessState.DIED:
+            raise NodeLost(f"a node did not come back: {self.describe_exit(node)}")
+
+    async def _kill(self, node: str, *, loses_power: bool) -> None:
+        if self._machine(node).process is not None:
+            self._world.crash(node, silent=loses_power)
+        self._set_disk(node, {})  # as a real node, it starts on a sound disk
+
+    def _set_paused(self, node: str, *, is_paused: bool) -> None:
+        if is_paused != self._machine(node).frozen:
+            (self._world.freeze if is_paused else self._world.thaw)(node)
+
+    async def _set_clock(self, node: str, offset_s: float) -> None:
+        self._world.set_clock(node, round(1000 * offset_s))
+
+    def _set_disk(self, node: str, faults: NodeFaults) -> None:
+        machine = self._machine(node)
+        machine.disk.full = "fill-disk" in faults
+
+    async def _wipe(self, node: str) -> None:
+        self._world.wipe(node)
+
+    async def _take_snapshot(self, node: str) -> None:
+        machine = self._machine(node)
+        disk, lineage = machine.disk.copy(), machine.lineage.copy()
+
+        def restore() -> None:
+            machine.disk, machine.lineage = disk, lineage
+
+        self._snapshots[node] = restore
+
+    async def _restore_snapshot(self, node: str) -> None:
+        self._snapshots.pop(node)()
+
+    async def _ask_peers_up(self, node: str) -> Collection[str]:
+        return [one for one in self.nodes if one == node or self._world.thinks(node, one) == "up"]
+
+    async def _ask_hint_targets(self, node: str) -> Collection[str]:
+        return list(self._world.node(node).stores.hints.targets())
+
+    async def _why_replicas_differ(self) -> str:
+        world = self._world
+        if world.unwell():
+            return "the nodes do not agree on the cluster"
+        if any(node.time.why_unsynchronised for node in world.running()):
+            return "the nodes do not agree on the time"
+        report = await world.call(
+            self.nodes[0],
+            lambda node: node.divergence.report(keys_max=0, timeout_s=self.wait_s_max),
+        )
+        return "" if report.equal else "replicas still differ; does a client go on writing?"
+
+
+def _cut(toxics: Sequence[Toxic]) -> Cut | None:
+    if any(toxic.kind is ToxicKind.TIMEOUT for toxic in toxics):
+        return Cut.DROP
+    return Cut.STALL if any(toxic.is_stall for toxic in toxics) else None

@@ -1,0 +1,242 @@
+"""The table of all kinds of fault, and of their options.
+
+Everything that names a fault reads this table: the parser, the fixtures' methods, the demo's
+commands, experiment files and the generator. A fault of links needs only its row here. A fault of
+nodes also needs its effect in `clusters/real/cluster.py` and `clusters/simulated.py`.
+"""
+
+import enum
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from chaos.faults import links
+from chaos.faults.links import CutKind, Toxic
+
+DELAY_MS_DEFAULT: Final = 200
+DELAY_MS_MAX: Final = 5000
+CLOCK_OFFSET_S_MAX: Final = 86_400
+
+_SLICE_GAP_US: Final = 300
+
+
+class Option(NamedTuple):
+    """An option of faults, which is a field of `Fault`.
+
+    Attributes:
+        flag: how it is written; "" for a value that simply stands last.
+        allows: whether a value is valid.
+        rule: the valid values, in words.
+    """
+
+    flag: str
+    value_type: type
+    allows: Callable[..., bool]
+    rule: str
+
+
+def _whole_number(flag: str, noun: str, least: int, most: int, unit: str) -> Option:
+    rule = f"{noun} is from {least} to {most} whole {unit}"
+    return Option(flag, int, lambda value: type(value) is int and least <= value <= most, rule)
+
+
+def _choice(flag: str, *choices: str) -> Option:
+    return Option(flag, str, ("", *choices).__contains__, f"{flag} is {' or '.join(choices)}")
+
+
+OPTIONS: Final = {
+    "one_way": Option("--one-way", bool, lambda _: True, ""),
+    "only": _choice("--only", "requests", "replies"),
+    "how": _choice("--how", *CutKind),
+    "delay_ms": _whole_number("--ms", "a delay", 0, DELAY_MS_MAX, "ms"),
+    "jitter_ms": _whole_number("--jitter-ms", "a jitter", 0, DELAY_MS_MAX, "ms"),
+    "kb_per_s": _whole_number("--kb-per-s", "a rate", 1, 10**6, "kB/s"),
+    "size_bytes": _whole_number("--bytes", "a size", 1, 10**9, "bytes"),
+    "offset_s": Option(
+        "",
+        float,
+        lambda value: type(value) in (int, float) and abs(value) <= CLOCK_OFFSET_S_MAX,
+        f"a clock can be wrong by up to {CLOCK_OFFSET_S_MAX} s",
+    ),
+}
+
+
+class Scope(enum.Enum):
+    """What a kind of fault breaks."""
+
+    CUT = "links, which carry nothing"
+    TRAFFIC = "links, which carry their bytes badly"
+    PROCESS = "nodes, which do not run until `start`"
+    DISK = "the disks of running nodes"
+    CLOCK = "the clocks of running nodes"
+
+
+class FaultKind(NamedTuple):
+    """A kind of fault. Its key in `KINDS` is the first word of its faults.
+
+    Attributes:
+        example: correct usage, shown in help and after a syntax error.
+        summary: one line of help.
+        sentence: a template with the options and the phrases of `Fault.sentence`.
+        recorded_as: its `kind` in recordings.
+        groups: how many groups of nodes it takes.
+        options: the options that it takes, with their defaults.
+        toxic: for `Scope.TRAFFIC`: makes the toxic of one stream, given the options.
+    """
+
+    scope: Scope
+    example: str
+    summary: str
+    sentence: str
+    recorded_as: str
+    groups: range = range(1, 2)
+    options: Mapping[str, object] = {}
+    toxic: Callable[..., Toxic] | None = None
+
+
+_SIDES: Final = range(1, 1000)
+_BOTH_WAYS: Final = {"one_way": False, "only": ""}
+
+KINDS: Final[Mapping[str, FaultKind]] = {
+    "split": FaultKind(
+        Scope.CUT,
+        "split n1,n2 n3,n4,n5",
+        "Partition the network into sides.",
+        "{separation}",
+        recorded_as="cut",
+        groups=_SIDES,
+        options={"how": ""},
+    ),
+    "cut": FaultKind(
+        Scope.CUT,
+        "cut n1 n2 [--one-way]",
+        "Cut the links between two nodes or groups.",
+        "{separation}",
+        recorded_as="cut",
+        groups=range(2, 3),
+        options={**_BOTH_WAYS, "how": ""},
+    ),
+    "ring": FaultKind(
+        Scope.CUT,
+        "ring n1,n2,n3,n4,n5",
+        "Let each node reach only its neighbours, so that each has another majority.",
+        "{nodes} reach only their neighbours on a circle",
+        recorded_as="cut",
+        options={"how": ""},
+    ),
+    "delay": FaultKind(
+        Scope.TRAFFIC,
+        "delay n1 [n2] --ms 200",
+        "Slow the links between two groups, or all of one.",
+        "{messages} take {delay} ms longer",
+        recorded_as="latency",
+        groups=_SIDES,
+        options={**_BOTH_WAYS, "delay_ms": DELAY_MS_DEFAULT, "jitter_ms": 0},
+        toxic=lambda stream, delay_ms, jitter_ms, **_: links.latency(stream, delay_ms, jitter_ms),
+    ),
+    "throttle": FaultKind(
+        Scope.TRAFFIC,
+        "throttle n1 [n2] --kb-per-s 50",
+        "Limit the rate of each connection on these links.",
+        "{messages} flow at {kb_per_s} kB/s",
+        recorded_as="bandwidth",
+        groups=_SIDES,
+        options={**_BOTH_WAYS, "kb_per_s": 50},
+        toxic=lambda stream, kb_per_s, **_: links.bandwidth(stream, kb_per_s),
+    ),
+    "slice": FaultKind(
+        Scope.TRAFFIC,
+        "slice n1 [n2] --bytes 20",
+        "Deliver the bytes on these links in small pieces.",
+        "{messages} arrive in slices of {size_bytes} bytes",
+        recorded_as="torn",
+        groups=_SIDES,
+        options={**_BOTH_WAYS, "size_bytes": 20},
+        toxic=lambda stream, size_bytes, **_: links.slicer(
+            stream, size_bytes, size_bytes // 2, _SLICE_GAP_US
+        ),
+    ),
+    "tear": FaultKind(
+        Scope.TRAFFIC,
+        "tear n1 [n2] --bytes 500",
+        "Close each connection on these links in the middle of a message.",
+        "{messages} are torn after {size_bytes} bytes of a connection",
+        recorded_as="torn",
+        groups=_SIDES,
+        options={**_BOTH_WAYS, "size_bytes": 500},
+        toxic=lambda stream, size_bytes, **_: links.limit_data(stream, size_bytes),
+    ),
+    "reset-links": FaultKind(
+        Scope.TRAFFIC,
+        "reset-links n1 [n2]",
+        "Reset each connection on these links at its next bytes.",
+        "{messages} end in a reset of their connection",
+        recorded_as="reset",
+        groups=_SIDES,
+        options={**_BOTH_WAYS, "delay_ms": 0},
+        toxic=lambda stream, delay_ms, **_: links.reset_peer(stream, delay_ms),
+    ),
+    # It resets the connection instead of dropping the reply, or a client without a timeout hangs.
+    "lose-replies": FaultKind(
+        Scope.TRAFFIC,
+        "lose-replies n1",
+        "Let nodes carry out their clients' requests, and lose the replies.",
+        "{nodes_carry} out clients' requests, but the replies are lost",
+        recorded_as="reset",
+        toxic=links.reset_peer,
+    ),
+    "kill": FaultKind(
+        Scope.PROCESS,
+        "kill n1",
+        "Crash nodes with SIGKILL; their data stays.",
+        "{nodes_are} killed",
+        recorded_as="kill",
+    ),
+    "pause": FaultKind(
+        Scope.PROCESS,
+        "pause n1",
+        "Freeze nodes, while their connections stay open.",
+        "{nodes_are} paused",
+        recorded_as="pause",
+    ),
+    "power-cut": FaultKind(
+        Scope.PROCESS,
+        "power-cut n1",
+        "Crash nodes, and take from their disks what was not synced.",
+        "{nodes_are} without power",
+        recorded_as="kill",
+    ),
+    "wipe": FaultKind(
+        Scope.PROCESS,
+        "wipe n1",
+        "Crash nodes, and empty their disks.",
+        "{nodes_are} killed, and {their_disks_are} wiped",
+        recorded_as="kill",
+    ),
+    "fill-disk": FaultKind(
+        Scope.DISK,
+        "fill-disk n1",
+        "Leave no free space on the disks of nodes.",
+        "{disks_are} full",
+        recorded_as="full",
+    ),
+    "old-disk": FaultKind(
+        Scope.DISK,
+        "old-disk n1",
+        "Take a snapshot of nodes' disks, and put it back when the fault ends.",
+        "{disks_are} rolled back to this moment when the fault ends",
+        recorded_as="kill",
+    ),
+    "clock": FaultKind(
+        Scope.CLOCK,
+        "clock n1 +30",
+        "Restart nodes with a clock that is ahead or behind.",
+        "{clocks_are} {offset}",
+        recorded_as="clock",
+        options={"offset_s": 0.0},
+    ),
+}
+
+
+def kinds_in(*scopes: Scope) -> tuple[str, ...]:
+    """The names of the kinds with these scopes."""
+    return tuple(name for name, kind in KINDS.items() if kind.scope in scopes)

@@ -1,0 +1,62 @@
+"""When faults begin and end: the one form of schedule, for experiments, searches and `exec`."""
+
+import enum
+from collections.abc import Sequence
+from dataclasses import KW_ONLY, dataclass
+from typing import Final
+
+from chaos.faults.fault import Fault
+
+STUTTER_PERIOD_S: Final = 1.3
+
+DURATIONS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 3.0, 5.0, 8.0, 15.0)
+"""The durations that a search draws, and shrinks to."""
+
+
+class KillTrigger(enum.StrEnum):
+    """What a kill waits for; the value is for legends."""
+
+    ANY = ""
+    ACKNOWLEDGEMENT = " right after an acknowledgement"
+    CHECKPOINT = " while writing its store's file"
+    """The load pauses until the restart. That makes a node move its log into the store."""
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduledFault:
+    """A fault with its start and duration. Faults with the same times begin and end together.
+
+    Attributes:
+        at_s: when it begins, counted from the start of the schedule.
+        at_request: in a search, the request that it begins with, counted from 1. With 0 it begins
+            before the first, and `lasts_s` counts from when the nodes have noticed it.
+        after_detection: `lasts_s` counts from when the nodes have noticed it.
+        is_permanent: it never ends; a change of the members has to replace its nodes.
+    """
+
+    fault: Fault
+    lasts_s: float
+    _: KW_ONLY
+    at_s: float = 0.0
+    at_request: int = 0
+    after_detection: bool = False
+    trigger: KillTrigger = KillTrigger.ANY
+    is_permanent: bool = False
+
+    @property
+    def until_s(self) -> float:
+        """The planned end."""
+        return self.at_s + self.lasts_s
+
+
+def after_detection(fault: Fault, lasts_s: float = 6.0) -> ScheduledFault:
+    """A fault that lasts so long once every node has noticed it."""
+    return ScheduledFault(fault, lasts_s, after_detection=True)
+
+
+def stutter(nodes: Sequence[str], at_s: float = 0.0) -> tuple[ScheduledFault, ...]:
+    """Pauses in turn: longer than a replica may take, and shorter than a client waits."""
+    return tuple(
+        ScheduledFault(Fault.of("pause", node), 0.7, at_s=at_s + turn * STUTTER_PERIOD_S)
+        for turn, node in enumerate(nodes)
+    )
