@@ -196,9 +196,11 @@ class HintStore(HintReader):
         Raises:
             CodecError: `incoming` or `key` does not decode; nothing was stored.
             HintsFull: there is no free space; nothing was stored.
-            Overloaded: too much waits for the disk; nothing was stored.
+            Overloaded: too much waits for the disk, or the store is closed; nothing was stored.
             StorageError: the disk cannot be read; nothing was stored.
         """
+        if self._is_closing:  # a write whose connections have just been closed
+            raise Overloaded("this node is stopping")
         # Decoded even if it is stored as it came: what does not decode now never will.
         decode_siblings(incoming)
         decode_key(key)

@@ -403,6 +403,13 @@ async def test_closing_finishes_what_was_taken():
     assert again(opened).targets() == {N1: 10}
 
 
+async def test_a_closed_store_refuses_a_hint_definitely():
+    opened = Opened()
+    await opened.store.close()
+    with pytest.raises(Overloaded):
+        opened.begin_merge(N1, key(b"late"), state(A, b"x"))
+
+
 # -- limits --------------------------------------------------------------------------------------
 
 SIZE_BYTES = len(key(b"00")) + len(state(A, b"x" * 100))
