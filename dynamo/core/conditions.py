@@ -66,9 +66,6 @@ class ResourceState(NamedTuple):
     contexts: Sequence[Context] = ()
 
 
-ABSENT: Final = ResourceState(False, "", 0)
-
-
 class Mismatch(enum.Enum):
     """The part of a condition that does not hold. Nodes send each other these numbers."""
 

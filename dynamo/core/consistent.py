@@ -26,7 +26,7 @@ from dynamo.core.codec import (
     with_order,
     with_times,
 )
-from dynamo.core.conditions import ABSENT, ResourceState, find_mismatch, vtag
+from dynamo.core.conditions import ResourceState, find_mismatch, vtag
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.join import holds_datatype
 from dynamo.core.datatypes.moment import Moment
@@ -58,10 +58,6 @@ class _Object(NamedTuple):
     def is_alive(self, now_ms: int) -> bool:
         has_expired = self.expires_at_ms is not None and self.expires_at_ms <= now_ms
         return not (has_expired or is_tombstone(self.value))
-
-    def as_resource(self) -> ResourceState:
-        context = {self.version.actor: self.version.counter}
-        return ResourceState(True, vtag(self.version), self.modified_at_ms, (context,))
 
     def as_state(self) -> bytes:
         """The encoded state that clients are shown: the value alone, with its version as dot."""
@@ -109,7 +105,7 @@ class _KeyInOrder:
     def replace(self, operation: ReplaceObject) -> UpdateOutcome:
         """Write a value or a tombstone, if its condition holds."""
         live = self.live
-        mismatch = find_mismatch(operation.condition, live.as_resource() if live else ABSENT)
+        mismatch = find_mismatch(operation.condition, self._as_resource())
         result = ObjectResult(live is not None, mismatch)
         if mismatch is not None or (live is None and is_tombstone(operation.value)):
             return self.keep(result.packed())
@@ -162,6 +158,15 @@ class _KeyInOrder:
         elif self._position.can_keep_base(deletes=False):
             return UpdateOutcome(self._state, [result])
         return UpdateOutcome(self._write(value, found.version), [result], is_stamped=True)
+
+    def _as_resource(self) -> ResourceState:
+        # Reports of a key, on which the console writes, have its whole clock as their context.
+        found, clock = self._found, self._state.context()
+        if found is None or self.live is None:
+            is_deleted = found is not None and is_tombstone(found.value)
+            return ResourceState(False, "", 0, [clock] if is_deleted else [])
+        contexts = {found.version.actor: found.version.counter}, clock
+        return ResourceState(True, vtag(found.version), found.modified_at_ms, contexts)
 
     def _write(
         self, value: Encoded, version: Dot | None = None, covered: Context | None = None

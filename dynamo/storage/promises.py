@@ -32,7 +32,9 @@ class PromiseStore:
     """
 
     def __init__(self, engine: Engine, partitions: int, stamped_prefix: bytes) -> None:
-        """Load the promises. Only keys that begin with `stamped_prefix` can have stamps.
+        """Load the promises. Only keys that begin with `stamped_prefix` can have plain SETs.
+
+        The stamps of a consistent bucket are never above the floor of a majority, so need no rise.
 
         Raises:
             StorageError: the disk cannot be read.

@@ -177,10 +177,6 @@ class PropertyRegistry:
                 now[encode_bucket(Bucket(bucket_type, name))] = properties.n_val
         return NVals(now, initial)
 
-    def consistent_types(self) -> set[bytes]:
-        """The names of the active types whose buckets are consistent."""
-        return {name for name, properties in self._types.items() if properties.consistent}
-
     def ttls_s(self) -> dict[tuple[bytes, bytes], float]:
         """The TTLs of active types, and of buckets that differ from their type."""
         types = {name: one.lifetime.ttl_s for name, one in self._types.items()}

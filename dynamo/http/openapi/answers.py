@@ -162,7 +162,10 @@ RESPONSES: Final[Mapping[str, Json]] = {
         ("X-Dynamo-Acks", "X-Dynamo-Definite", PRIMARIES, *OF_OBJECT),
     ),
     "ConditionFailed": answer(
-        "A condition of the request does not hold.", PAGE_BODY, (PRIMARIES, *OF_OBJECT)
+        "A condition of the request does not hold, or a write in a consistent bucket has neither"
+        " the current context nor the current ETag.",
+        PAGE_BODY,
+        (PRIMARIES, *OF_OBJECT),
     ),
     "TooLarge": answer("The body is too large, or the object with its metadata.", TEXT_BODY),
     "NotUnderstood": answer(

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from dynamo.api.api import Api
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
+from dynamo.api.keys import KeyRequest
 from dynamo.api.objects import PutResult, Trace
 from dynamo.core.conditions import Condition
 from dynamo.core.ids import Key
@@ -18,7 +19,7 @@ from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import choose, form_for, guards_write, parse_condition
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import PathNames
-from dynamo.http.pending import render_when_done
+from dynamo.http.pending import PendingReply, render_when_done
 from dynamo.http.render import DRAWN_BITS, location, random_name, ttl_line
 from dynamo.http.reply import (
     DELETED,
@@ -105,7 +106,10 @@ class ObjectWrites:
                 return_object=wanted.return_body,
                 condition=condition,
             )
-            return render_when_done(work, partial(self._answer, request, at, at is not target))
+            answer = partial(self._answer, request, at, at is not target)
+            if isinstance(work, KeyRequest):  # saves the usual put a call
+                return PendingReply(work, answer)
+            return render_when_done(work, answer)
 
         timeout_s = wanted.within_s(api.config.request_timeout_s)
         has_conditions = target.key and request.method in request.derived[_conditional_methods]

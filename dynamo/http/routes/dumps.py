@@ -63,7 +63,10 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.dumps.restore,
         "restorePage",
         "Merge a page of a dump into the cluster.",
-        _answers("What became of its first keys, usually of all."),
+        {
+            **_answers("What became of its first keys, usually of all."),
+            "409": response_ref("LevelTooLow"),
+        },
         needs=_RESTORES,
         body=_BODY,
     )

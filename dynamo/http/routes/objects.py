@@ -88,6 +88,7 @@ _WITH_VALUE: Final[Answers] = {
     "404": response_ref("UnknownType"),
     "406": response_ref("NotAcceptable"),
     "409": response_ref("LevelTooLow"),
+    "412": response_ref("ConditionFailed"),
     "415": answer("`Content-Type` is no media type.", TEXT_BODY),
 }
 _CREATED_RESPONSES: Final[Answers] = {
@@ -216,5 +217,4 @@ def _write_responses(style: str, path: str) -> Answers:
             "It is stored; or `returnbody` shows a value without bytes.", None, VERSION, follow
         ),
         "300": _SEVERAL,
-        "412": response_ref("ConditionFailed"),
     }

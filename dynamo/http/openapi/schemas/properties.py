@@ -76,7 +76,7 @@ _USES: Final = {
     "chash_keyfun": "Kept and shown; keys are placed by one hash here.",
     "claimant": "The node through which the bucket type was made; types only.",
     "compression": "Whether new values are stored compressed where that pays; true unless set.",
-    "consistent": "Strong consistency, which is not to be had here.",
+    "consistent": "Whether reads and writes of a key are linearizable; set when the type is made.",
     "datatype": "Set when the bucket type is created.",
     "dvv_enabled": "Kept and shown; contexts are dotted version vectors always.",
     "dw": "Replicas that must hold a write on disk.",

@@ -1,4 +1,4 @@
-"""Makes the commands on one key of an ordered Redis database linearizable.
+"""Makes the commands on one key linearizable, in Redis databases and consistent buckets.
 
 An update reads a majority and then writes to one anyway. With a ballot on the read and a *stamp* on
 the write (its position in the key's order, `core/stamps.py`), these are the two phases of Paxos,

@@ -63,7 +63,6 @@ class UpdateModes:
         self._renew_actor = objects.minter.renew
         self.ordered: dict[tuple[bytes, bytes], Properties] = {}
         self.linearizable: set[tuple[bytes, bytes]] = set()
-        self._consistent_types = view.properties.consistent_types()
         view.on_change.append(self._on_fact)
 
     def of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
@@ -78,8 +77,6 @@ class UpdateModes:
                 if not are_majorities(read, write):
                     raise BadRequest("a consistent bucket needs strict majority quorums")
                 return UpdateMode.ORDERED
-        if key.bucket_type in self._consistent_types:
-            raise BadRequest("a consistent bucket holds only plain objects, and no data types")
         bucket = key[:2]
         if bucket in self.ordered and are_majorities(read, write):
             overwrites = all(map(only_overwrites, update.operations))
@@ -100,7 +97,6 @@ class UpdateModes:
         if fact.name[:1] not in (LEVEL, PROPERTIES, TYPE, REGIONS):
             return
         view, before = self._view, self.ordered
-        self._consistent_types = view.properties.consistent_types()
         known = {one: its for one in DATABASES if (its := view.properties.of(one)) is not None}
         self.linearizable = {one for one, its in known.items() if its.linearizable_reads}
         self.ordered = {

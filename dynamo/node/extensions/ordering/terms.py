@@ -128,7 +128,7 @@ class Terms(Part):
         return [
             Gauge(
                 "coordinated_partitions",
-                "partitions whose ordered Redis commands this node coordinates",
+                "partitions whose ordered requests this node coordinates",
                 lambda: sum(map(self.is_current, self._terms.values())),
             ),
             Count(

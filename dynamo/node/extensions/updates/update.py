@@ -37,7 +37,14 @@ from dynamo.core.chunks.forest import Unfinished
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_clock, decode_context
-from dynamo.core.datatypes.operations import GroupUpdate, ObjectOperation, Restore, Result, Update
+from dynamo.core.datatypes.operations import (
+    GroupUpdate,
+    ObjectOperation,
+    ReplaceObject,
+    Restore,
+    Result,
+    Update,
+)
 from dynamo.core.datatypes.versions import pack, unpacker
 from dynamo.core.features import Feature
 from dynamo.core.ids import Key, NodeId
@@ -163,6 +170,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     # -- 1. the coordinator ------------------------------------------------------------------------
 
     def size_bytes(self, request: AnyUpdateRequest) -> int:
+        if type(operation := request.object_operation) is ReplaceObject:
+            return len(operation.value)  # without a copy of what may be 50 MB
         return len(pack(request.change))
 
     def may_skip_overloaded(self, request: AnyUpdateRequest) -> bool:
