@@ -81,6 +81,12 @@ groups:
         annotations:
           summary: A share is not agreed or not filled yet. Run dynamo region status.
 
+      - alert: DynamoHiddenWrites
+        expr: sum(increase(dynamo_hidden_writes_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A bucket without siblings hides concurrent writes. `dynamo status` names it, and the remedies.
+
       - alert: DynamoUnprotected
         expr: dynamo_unprotected == 1
         for: 15m

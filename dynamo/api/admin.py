@@ -35,6 +35,7 @@ from dynamo.tls.certificates import Certificates
 
 FRESH_S: Final = {
     "health": 1.8,
+    "hidden-writes": 1.8,
     "moves": 2,
     "traffic": 4.5,
     "history": 14,
@@ -74,6 +75,7 @@ class Admin:
         self.divergence = node.divergence
         self.cluster_reports: dict[str, Callable[[], Awaitable[Any]]] = {
             "health": reports.health,
+            "hidden-writes": reports.hidden_writes,
             "moves": reports.moves.get,
             "traffic": reports.traffic,
             "history": reports.history,

@@ -219,6 +219,10 @@ class Client:
         """Whether data is safe and what to do, and the state of each node."""
         return await self._get_report("/admin/health")
 
+    async def hidden_writes(self) -> JsonObject:
+        """The buckets without siblings that have hidden concurrent writes, and the remedies."""
+        return await self._get_report("/admin/hidden-writes")
+
     async def cluster(self) -> JsonObject:
         """Each node's share of the data, and the progress of any rebalancing."""
         return await self._get_report("/admin/cluster")

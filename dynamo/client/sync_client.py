@@ -239,6 +239,7 @@ class SyncClient(_Wrapper[Client]):
     ring = _blocking_method(Client.ring)
     placement = _blocking_method(Client.placement)
     health = _blocking_method(Client.health)
+    hidden_writes = _blocking_method(Client.hidden_writes)
     cluster = _blocking_method(Client.cluster)
     plan_changes = _blocking_method(Client.plan_changes)
     commit_plan = _blocking_method(Client.commit_plan)

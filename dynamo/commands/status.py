@@ -8,12 +8,14 @@ import click
 import msgspec
 from rich.filesize import decimal
 
+from dynamo.client.client import Client
 from dynamo.client.reports import HintUsage, parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, one_node
 from dynamo.commands.printing import Exit, print_json, printable, table_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.evidence import Tone
+from dynamo.core.reports.hidden_writes import HiddenWrites
 from dynamo.core.reports.members import Member, MemberList
 from dynamo.core.reports.verdict import Health
 from dynamo.core.reports.vitals import NodeHealth, Vitals
@@ -33,6 +35,7 @@ class _StatusReports(NamedTuple):
     members: MemberList
     health: Health | None
     hint_usages: Mapping[NodeId, HintUsage | None]
+    hidden_writes: HiddenWrites = HiddenWrites()
 
     @property
     def exit(self) -> Exit:
@@ -97,7 +100,8 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
         except DynamoError:
             own = parse_report(await asked.client.stats(), HintUsage)
             return _StatusReports(asked.members, None, {asked.members.node: own})
-    health = parse_report(reports[0], Health)
+        health = parse_report(reports[0], Health)
+        hidden_writes = await _ask_hidden_writes(asked.client, health)
     if asked.is_old:
         verdict = msgspec.structs.replace(
             health.verdict,
@@ -106,8 +110,22 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
         )
         health = msgspec.structs.replace(health, verdict=verdict)
     return _StatusReports(
-        asked.members, health, parse_report(reports[1], dict[NodeId, HintUsage | None])
+        asked.members,
+        health,
+        parse_report(reports[1], dict[NodeId, HintUsage | None]),
+        hidden_writes,
     )
+
+
+async def _ask_hidden_writes(client: Client, health: Health) -> HiddenWrites:
+    """The report on hidden writes, which is asked for only if a node has some."""
+    if not (count := sum(one.vitals.hidden_writes or 0 for one in health.nodes if one.vitals)):
+        return HiddenWrites()
+    try:
+        return parse_report(await client.hidden_writes(), HiddenWrites)
+    except DynamoError as error:
+        said = pluralize(count, "concurrent write is", "concurrent writes are")
+        return HiddenWrites(sentence=f"{said} hidden, but the buckets are not known: {error}")
 
 
 def _print_json(seen: _StatusReports) -> None:
@@ -129,6 +147,7 @@ def _print_json(seen: _StatusReports) -> None:
         "level": seen.members.level,
         "can_upgrade": health is not None and health.can_upgrade,
         "verdict": health and health.verdict,
+        "hidden_writes": seen.hidden_writes,
         "members": members,
     }
     print_json(msgspec.to_builtins(report))
@@ -166,6 +185,10 @@ def _print(seen: _StatusReports) -> None:
     console.print(table)
     for line in (*_notes(seen), "", *_verdict_lines(health, members.node)):
         console.print(printable(with_connection_options(line)))
+    if (hidden := seen.hidden_writes).sentence:
+        console.print(printable(hidden.sentence))
+    if hidden.to_do:
+        console.print(printable(f"  What to do: {hidden.to_do}"))
     if exposed := [node for node, one in seen.vitals.items() if one.is_unprotected]:
         said = f"Other machines reach {list_nodes(exposed)} without a login or certificate"
         console.print(printable(f"{said}; see docs/operate/security.md."))

@@ -292,18 +292,19 @@ def supersedes(newer: bytes, held: bytes) -> bool:
     """Whether the encoded state `newer` is valid and strictly newer than the valid state `held`.
 
     If so, `newer` equals the merge of both. This is a fast path that copies nothing, and it also
-    returns False if the two states have different actors.
+    returns False if the two states have different actors, or `newer` has values of several actors.
     """
     try:
         end: int = _U32_BYTES + _length_at(held)[0]
         if newer[:_U32_BYTES] != held[:_U32_BYTES] or newer[:end] == held[:end]:
             return False
-        for at in range(_U32_BYTES, end, _ENTRY_BYTES):
+        clock_end = end
+        for at in range(_U32_BYTES, clock_end, _ENTRY_BYTES):
             actor, counter, live = _entry_at(newer, at)
             known, seen, was_live = _entry_at(held, at)
             if actor != known or not seen <= counter <= _COUNTER_MAX:
                 return False
-            if counter - live < seen - was_live:
+            if counter - live < seen - was_live or (live and end > clock_end):
                 return False
             for _ in range(live):
                 end += _U32_BYTES + _length_at(newer, end)[0]

@@ -91,6 +91,9 @@ class _Followers(list[OnCommit]):
 _Pending = tuple[bytes, _Followers]
 """The newest state of a storage key (b"": it is being removed), and who waits for its commit."""
 
+_Merge = tuple[bytes, Siblings, Siblings]
+"""An encoded key, the state that was held, and the merged state."""
+
 _Awaited = dict[int, _Followers]
 """The commits to wait for, each as its list of callbacks, keyed by the list's `id`."""
 
@@ -104,6 +107,8 @@ class ObjectStore(ObjectReader):
         space: tracks the free disk space, and delays writes while it is low.
         unverified: the keys whose lost records were replaced, perhaps by older states.
         on_written: called with the keys of each batch of writes that is coordinated here.
+        on_concurrent: called with the key, the held and the merged state of each merge that has
+            changed a copy, and left values of several actors in it.
         is_flushed: whether a FLUSHDB has made an encoded key obsolete (`core/generations.py`), so
             that a merge need not store it.
         shortened: the prefixes of the keys whose records may be stored in a compact form
@@ -135,6 +140,7 @@ class ObjectStore(ObjectReader):
         self.unverified = UnverifiedKeys(engine, self.is_lost)
         self._companions = [self.chunks, *companions, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
+        self.on_concurrent: Callable[[bytes, Siblings, Siblings], None] = lambda *_: None
         self.is_flushed: Callable[[bytes], bool] = lambda _key: False
         self.shortened: tuple[bytes, ...] = ()
         self._pending: dict[bytes, _Pending] = {}
@@ -221,6 +227,7 @@ class ObjectStore(ObjectReader):
             return
         batch: dict[bytes, ObjectChange] = {}
         awaited: _Awaited = {}
+        concurrent: list[_Merge] = []
         held_bytes = 0
         for key, incoming in states:
             if held_bytes > _BATCH_BYTES_MAX:
@@ -229,9 +236,11 @@ class ObjectStore(ObjectReader):
             change = self._change_of(key, batch)
             held = change.after
             is_newer = held and supersedes(incoming, held)
-            change.after = incoming if is_newer else self._merged(key, held, incoming)
+            change.after = incoming if is_newer else self._merged(key, held, incoming, concurrent)
             held_bytes += len(held)
         self._commit(batch.values(), on_done, awaited, may_be_definite=len(states) == 1)
+        for merge in concurrent:  # only now: a batch that is refused comes again
+            self.on_concurrent(*merge)
 
     def _changes_if_range_empty(
         self, states: Sequence[tuple[bytes, bytes]]
@@ -283,17 +292,20 @@ class ObjectStore(ObjectReader):
             # Only a restore brings back this actor's dot. Its next dots may be in use too.
             self.minter.renew()
 
-    def _merged(self, key: bytes, held: bytes, incoming: bytes) -> bytes:
+    def _merged(self, key: bytes, held: bytes, incoming: bytes, concurrent: list[_Merge]) -> bytes:
+        """The merge of two encoded states. Adds it to `concurrent` if `on_concurrent` needs it."""
         if not held:
             return self._first(key, incoming)
         if clock_of(held) == clock_of(incoming):
             return held
         theirs, ours = decode_siblings(incoming), decode_siblings(held)
         self._check_own_dots(theirs, ours)
-        if theirs.merge(ours) is theirs:
-            return incoming
-        merged = ours.merge(theirs)
-        return held if merged is ours else encode_siblings(merged)
+        merged = theirs if theirs.merge(ours) is theirs else ours.merge(theirs)
+        if merged is ours:
+            return held
+        if len([live for _, live in merged.entries.values() if live]) > 1:
+            concurrent.append((key, ours, merged))
+        return incoming if merged is theirs else encode_siblings(merged)
 
     def write_batch(
         self, writes: Iterable[tuple[bytes, MakeState]], on_done: OnCommit

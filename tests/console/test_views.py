@@ -7,6 +7,7 @@ import pytest
 from msgspec import to_builtins
 from playwright.async_api import expect
 
+from dynamo.core.reports.hidden_writes import NodeHiddenWrites, add_up_hidden_writes
 from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus
 from dynamo.errors import DynamoError
 from tests.cluster.harness import dynamo
@@ -151,3 +152,20 @@ async def test_the_overview_of_a_region_shows_lag_and_shares(tab, client):
     await tab.open("overview")
     await tab.shows("unreachable, lag 90 ms, 12 keys queued")
     await tab.shows("carts among eu and us")
+
+
+async def test_the_overview_names_hidden_writes_and_shows_keys_as_text(tab, client):
+    health = await client.health()
+    health["nodes"][0]["vitals"]["hidden_writes"] = 8
+    counts = [
+        NodeHiddenWrites(name=("default", bucket, "<b>`alice`"), writes=4, age_ms=0)
+        for bucket in ("carts", "closed")
+    ]
+    report = add_up_hidden_writes({"n1": counts}, health["at_ms"])
+    report = report.with_keys_if(lambda bucket: bucket.bucket == b"carts")
+    await tab.can("/admin/health", health)
+    await tab.can("/admin/hidden-writes", to_builtins(report))
+    await tab.open("overview")
+    await tab.shows("<b>`alice`", "tr:has(th:has-text('carts'))")
+    await tab.shows("riak_kv.list_keys", "tr:has(th:has-text('closed'))")
+    await tab.shows("allow_mult=true")

@@ -63,6 +63,7 @@ tests:
       - {series: 'dynamo_clock_in_doubt{instance="d"}', values: 1x90}
       - {series: 'dynamo_region_clock_difference_seconds{instance="e"}', values: 2x90}
       - {series: 'dynamo_region_clock_difference_seconds{instance="f"}', values: 0.5x90}
+      - {series: 'dynamo_hidden_writes_total{instance="g"}', values: 0x60 1x30}
     promql_expr_test:
       - expr: *firing
         eval_time: 90m
@@ -72,3 +73,4 @@ tests:
           - {labels: '{alertname="DynamoUnprotected",instance="c"}', value: 1}
           - {labels: '{alertname="DynamoClockInDoubt",instance="d"}', value: 1}
           - {labels: '{alertname="DynamoRegionClocksDiffer",instance="e"}', value: 1}
+          - {labels: '{alertname="DynamoHiddenWrites"}', value: 1}

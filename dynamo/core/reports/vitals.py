@@ -96,6 +96,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
         has_redis_use: it holds a Redis key, or has had a Redis client; null before 0.5.0.
         keys_repaired: the keys fixed by read repair and anti-entropy since the node started.
         evicted_keys: the keys deleted to free space since the node started; null before 0.4.0.
+        hidden_writes: how many it adds to the report `/admin/hidden-writes`; null before 0.6.0.
         pacing_rate: units of background work that it allows a second.
         serves: it takes requests of clients; not while it starts or stops.
         is_level_due: it has founded the cluster, and is about to raise the feature level.
@@ -131,6 +132,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     has_redis_use: bool | None = None
     keys_repaired: Whole = 0
     evicted_keys: Whole | None = None
+    hidden_writes: Whole | None = None
     pacing_rate: Amount = 0
     serves: bool = True
     is_level_due: bool = False

@@ -7,9 +7,12 @@ from urllib.parse import parse_qs
 from dynamo.api.api import Api
 from dynamo.api.objects import Trace
 from dynamo.core.datatypes.members.queries import ByName
-from dynamo.core.ids import Key, NodeId
+from dynamo.core.ids import Bucket, Key, NodeId
 from dynamo.core.reports.fields import encode_report
+from dynamo.core.reports.hidden_writes import HiddenWrites
+from dynamo.core.users.permissions import Permission
 from dynamo.errors import BadRequest
+from dynamo.http.credentials import credentials_in
 from dynamo.http.negotiation import form_for
 from dynamo.http.parameters import Parameters, parse_query, timeout_of
 from dynamo.http.paths import PathNames
@@ -70,6 +73,16 @@ class AdminRequests:
         timeout_s = min(timeout_of(given) or DIVERGENCE_TIMEOUT_MS, DIVERGENCE_TIMEOUT_MS) / 1000
         compare = self._admin.divergence.report
         return report_reply(await compare(keys_max=_keys_max(given), timeout_s=timeout_s))
+
+    async def hidden_writes(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+        """GET of the hidden writes, with example keys of the buckets that the caller may list."""
+        credentials, logins = request.derived[credentials_in], self._api.logins
+
+        def may_list(bucket: Bucket) -> bool:
+            return bool(logins.granted_permissions(credentials, (Permission.LIST_KEYS,), bucket))
+
+        report: HiddenWrites = await self._admin.cluster_reports["hidden-writes"]()
+        return report_reply(report.with_keys_if(may_list))
 
     async def clocks(
         self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None

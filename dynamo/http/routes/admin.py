@@ -116,6 +116,16 @@ def _report_routes() -> Iterator[HttpRoute]:
         ("keys_max", "timeout"),
         needs=_required_permissions("divergence"),
     )
+    yield HttpRoute(
+        "GET",
+        "/admin/hidden-writes",
+        lambda on: on.admin.hidden_writes,
+        "pollHiddenWrites",
+        "Read which buckets without siblings have hidden concurrent writes; callers share an answer"
+        f" for up to {FRESH_S['hidden-writes']:g} s.",
+        report_responses("HiddenWrites"),
+        needs=(Permission.OBSERVE,),
+    )
 
 
 def _required_permissions(report: str) -> tuple[Permission, ...]:

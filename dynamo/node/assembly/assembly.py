@@ -59,6 +59,7 @@ from dynamo.node.peers.senders import Senders
 from dynamo.node.placement.planner import Planner
 from dynamo.node.placement.voter import Voter
 from dynamo.node.replica.batches import BatchAnswers
+from dynamo.node.reports.hidden_write_log import HiddenWriteLog
 from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.own import OwnReports
 from dynamo.node.reports.recorder import Recorder
@@ -228,7 +229,9 @@ class Assembly(Foundation, ABC):
         observers = Observers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s)
         batcher = Batcher(ctx, view, time, replica, senders, reader, writer, observers)
         contexts = ContextExpander(ctx.me, self.stores.known, senders.send)
-        puts = PutSteps(ctx, view, batcher, writer, contexts)
+        self._hidden_writes = HiddenWriteLog(view, ctx.clock_s, time.now_ms)
+        self.stores.objects.on_concurrent = self._hidden_writes.on_merge
+        puts = PutSteps(ctx, view, batcher, writer, contexts, self._hidden_writes.count)
         groups = UpdateGroups(ctx, view, batcher, observers)
         objects = ObjectUpdater(self._versions, ctx.config.siblings_bytes_max)
         updates = UpdateSteps(
@@ -327,6 +330,7 @@ class Assembly(Foundation, ABC):
             self.forwarded,
             self.coordinator.batcher,
             self.request_log,
+            self._hidden_writes,
             self.waiters,
             WaitQueues(ctx, time, stores.objects, self._senders.send),
             self.key_lister,
@@ -364,6 +368,7 @@ class Assembly(Foundation, ABC):
             self.maintenance.tombstones,
             self.maintenance.expired,
             recorder,
+            self._hidden_writes,
             regions=self.regions.report,
         )
         self.reports = Reports(

@@ -18,6 +18,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.peers.links import Links
+from dynamo.node.reports.hidden_write_log import HiddenWriteLog
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.collector import TombstoneCollector
@@ -42,6 +43,7 @@ class OwnReports:
         tombstones: TombstoneCollector,
         expired: ExpiredKeyCollector,
         recorder: Recorder,
+        hidden_writes: HiddenWriteLog,
         *,
         regions: Callable[[], Regions] = Regions,
     ) -> None:
@@ -53,6 +55,7 @@ class OwnReports:
         self._gate = gate
         self._witnesses = witnesses
         self.recorder = recorder
+        self.hidden_writes = hidden_writes.report
         self._clock_s = ctx.clock_s
         self._started_s = ctx.clock_s()
         self._wall_ms = ctx.wall_ms
@@ -88,6 +91,7 @@ class OwnReports:
             has_redis_use=self._has_redis_use(),
             keys_repaired=int(sum(map(recorder.read, repairs))),
             evicted_keys=int(recorder.read("evicted_keys")),
+            hidden_writes=sum(one.writes for one in self.hidden_writes()),
             pacing_rate=round(recorder.read("pacing_rate")),
             serves=self._is_serving(),
             is_level_due=bool(recorder.read("level_due")),

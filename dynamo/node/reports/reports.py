@@ -14,6 +14,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, type_prefix
 from dynamo.core.moves.report import MoveStatus
 from dynamo.core.reports.dots import Origins
 from dynamo.core.reports.gossip import Belief, Gossip
+from dynamo.core.reports.hidden_writes import HiddenWrites, NodeHiddenWrites, add_up_hidden_writes
 from dynamo.core.reports.history import History, NodeStep, history_of
 from dynamo.core.reports.key_copies import Excerpt, KeyCopies, copies_of
 from dynamo.core.reports.keyspace import KeyCount, KeySample, extrapolate_count
@@ -97,6 +98,7 @@ class Reports(Part):
             "tombstones": lambda _: own.tombstones(),
             "history": lambda _: recorder.steps(),
             "traffic": lambda _: traffic.report(),
+            "hidden-writes": lambda _: own.hidden_writes(),
             "copies": own.excerpts,
             "keyspace": lambda _: sampler.samples(),
         }
@@ -206,6 +208,12 @@ class Reports(Part):
         """Hot keys, and slow and failed requests."""
         now_ms = self._wall_ms()
         return traffic_of(await self.report_requests.ask("traffic", NodeTraffic), now_ms)
+
+    async def hidden_writes(self) -> HiddenWrites:
+        """The concurrent writes that buckets without siblings have hidden."""
+        now_ms = self._wall_ms()
+        reports = await self.report_requests.ask("hidden-writes", list[NodeHiddenWrites])
+        return add_up_hidden_writes(reports, now_ms)
 
     async def keyspace(self) -> dict[Bucket, KeyCount | None]:
         """The keys of each Redis database; None if no node has counted any part of it."""

@@ -216,8 +216,8 @@ class PutDone(Reply):
     receipt: str
 
 
-@request(4, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.NOTHING)
-class ForwardPut(Request[PutDone]):
+@request(4, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.NOTHING, added=1)
+class ForwardPut(Request[PutDone], omit_defaults=True):
     """Asks a primary of `key` to coordinate a write.
 
     Attributes:
@@ -229,6 +229,7 @@ class ForwardPut(Request[PutDone]):
         return_state: return the state after the write.
         trace: return a receipt.
         epoch: the epoch of the sender's placement.
+        is_blind: the client sent no context, and `context` is that of its session.
     """
 
     key: bytes
@@ -239,6 +240,7 @@ class ForwardPut(Request[PutDone]):
     return_state: bool
     trace: bool
     epoch: int = ANY_EPOCH
+    is_blind: bool = False
 
 
 @reply(108)

@@ -9,6 +9,7 @@ from aiohttp.test_utils import unused_port
 from msgspec.structs import replace
 
 from dynamo.commands import status
+from dynamo.core.reports.hidden_writes import NodeHiddenWrites, add_up_hidden_writes
 from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.core.reports.verdict import Health, judge
 from tests.unit.commands.asked import fake_node
@@ -138,3 +139,21 @@ async def test_no_address_is_cut_short_however_narrow_the_terminal(node):
 @pytest.mark.parametrize("line", ["status --check", "hints", "hints wait", "tombstones"])
 async def test_no_answer_at_all_is_an_error(line):
     assert (await run(line, f"http://127.0.0.1:{unused_port()}")).exit_code == 1
+
+
+async def test_hidden_writes_are_named_with_their_remedies_and_are_no_warning(node):
+    is_in(node, situation(3, n2={"hidden_writes": 7}))
+    count = NodeHiddenWrites(name=("default", "carts", "\x1b[red]alice"), writes=7, age_ms=0)
+    report = add_up_hidden_writes({"n2": [count]}, NOW_MS)
+    node.reports("/admin/hidden-writes", msgspec.to_builtins(report))
+    done = await run("status --check", node.url)
+    assert done.exit_code == 0
+    assert all(word in done.stdout for word in ("'carts'", r"'\x1b[red]alice'", "allow_mult=true"))
+    shown = json.loads((await run("status --json", node.url)).stdout)
+    assert shown["hidden_writes"]["buckets"][0]["writes"] == 7
+
+
+async def test_hidden_writes_are_counted_although_their_report_fails(node):
+    is_in(node, situation(3, n2={"hidden_writes": 7}))
+    node.says("GET /admin/hidden-writes", status=403, body=b"no\n")
+    assert "7 concurrent writes" in (await run("status", node.url)).stdout

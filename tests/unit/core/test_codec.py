@@ -491,11 +491,12 @@ def small_states():
     ]
 
 
-def test_a_state_supersedes_another_of_the_same_actors_if_it_is_their_merge():
+def test_a_state_supersedes_another_of_the_same_actors_if_it_is_their_merge_with_one_writer():
     for newer in small_states():
         for held in small_states():
             is_merge = held.merge(newer).entries == newer.entries != held.entries
             expected = is_merge and newer.entries.keys() == held.entries.keys()
+            expected &= len({dot.actor for dot, _ in newer.dots()}) <= 1
             assert supersedes(encode_siblings(newer), encode_siblings(held)) == expected
 
 

@@ -9,6 +9,7 @@ import { card, isolated, prose, sign } from "../lib/widgets.js";
 import { moveCard } from "../ring/moves.js";
 import { backlog } from "./backlog.js";
 import { charts } from "./charts.js";
+import { hiddenWritesCard } from "./hidden.js";
 import { nodeTable } from "./nodes.js";
 import { regionsCard } from "./regions.js";
 
@@ -20,6 +21,7 @@ export function overviewView(page) {
   const silent = health.nodes.filter((one) => !one.vitals).map((one) => one.node);
   return [
     isolated("Verdict", () => verdictCard(page)),
+    hiddenWritesCard(health),
     moving && card("Moves", moving, moveCard),
     isolated("Nodes", () => nodeTable(health)),
     regionsCard(health),

@@ -17,6 +17,7 @@ from dynamo.core.regions.region_config import Card
 from dynamo.core.reports.bucket_types import TypeActivated, TypeList, TypeStatus
 from dynamo.core.reports.divergence import Comparison, Divergence
 from dynamo.core.reports.gossip import Gossip
+from dynamo.core.reports.hidden_writes import HiddenWrites
 from dynamo.core.reports.history import History
 from dynamo.core.reports.holdings import Held, Hints, HintsWaited
 from dynamo.core.reports.key_clocks import KeyClocks
@@ -45,7 +46,7 @@ _REPORTS: Final = (
     *(MemberList, RingTable, RoutingTable, Place, Partitions, Rights, Gossip),
     *(Held, Hints, HintsWaited, Tombstones, KeyCopies, KeyClocks, Divergence, Comparison),
     *(TypeList, TypeStatus, TypeActivated, UserInfo, UserList, UserChanged),
-    *(Health, History, Traffic, MoveStatus, Preview, UpgradeStatus, Regions),
+    *(Health, HiddenWrites, History, Traffic, MoveStatus, Preview, UpgradeStatus, Regions),
 )
 
 _ATTRIBUTE: Final = re.compile(r"^ {4}(\w+): (.+(?:\n {8}.+)*)", re.MULTILINE)

@@ -6,7 +6,7 @@ touch and a plain delete are puts too.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
@@ -24,6 +24,7 @@ from dynamo.core.codec import (
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Context, ShortContext
+from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError, DynamoError, ProtocolError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
@@ -63,6 +64,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         batcher: Batcher,
         writer: Writer,
         contexts: ContextExpander,
+        count_hidden: Callable[[bytes, Sequence[Value]], None],
     ) -> None:
         self._ctx = ctx
         self._view = view
@@ -70,6 +72,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         self._forwarder = batcher.forwarder
         self._writer = writer
         self._contexts = contexts
+        self._count_hidden = count_hidden
 
     async def run(self, request: _Put) -> None:
         # 1. A primary of the key coordinates, and other nodes forward to one (4.3, 4.5). If none
@@ -124,7 +127,15 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         put, returns, is_traced = request.change, request.return_state, request.trace is not None
         context = encode_context(put.context) if put.context else b""
         return ForwardPut(
-            put.key, put.value, context, quorum, put.conflicts, returns, is_traced, epoch
+            put.key,
+            put.value,
+            context,
+            quorum,
+            put.conflicts,
+            returns,
+            is_traced,
+            epoch,
+            put.is_blind,
         )
 
     def from_message(
@@ -132,7 +143,9 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
     ) -> PutRequest[PutDone]:
         decode_value(message.value)
         context = decode_context(message.context) if message.context else {}
-        put = PutChange(message.key, message.value, context, _conflicts(message.policy))
+        put = PutChange(
+            message.key, message.value, context, _conflicts(message.policy), message.is_blind
+        )
         request = PutRequest(
             self._begin, self._reply, key, put.key, asked.deadline_s, steps=self, change=put
         )
@@ -160,7 +173,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         return await self._contexts.expand(key, context, slots, timeout_s)
 
     def rekey(self, request: _Put) -> None:
-        request.change = put = replace(request.change, key=request.encoded)
+        request.change = put = replace(request.change, key=request.encoded, hidden=())
         if request.session and put.conflicts is not Conflicts.SIBLINGS:
             put.context = request.session.covering_context(put.key, put.context)
 
@@ -188,6 +201,8 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         return bool(reply.state) or not request.return_state
 
     def end(self, request: _Put) -> None:
+        if request.change.hidden and not getattr(request.error, "definite", False):
+            self._count_hidden(request.encoded, request.change.hidden)
         if request.error is not None or not request.return_state:
             return
         if request.attempt.written:

@@ -27,10 +27,12 @@ from dynamo.core.codec import (
 )
 from dynamo.core.conflicts import apply_policy, state_after_write
 from dynamo.core.expiry import expired_dots
+from dynamo.core.hidden_writes import hidden_by_write
 from dynamo.core.ids import Actor, decode_key
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Siblings, join_contexts
 from dynamo.core.touches import is_touch, state_after_touch
+from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady, Overloaded, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -64,12 +66,18 @@ class PutChange(Struct):
     """The change of a put, a touch or a delete: `value` replaces what `context` covers.
 
     Key and value are encoded.
+
+    Attributes:
+        is_blind: the client sent no context, so `context` is the node's own addition.
+        hidden: what it has replaced, unknown to its client (`core/hidden_writes.py`).
     """
 
     key: bytes
     value: bytes
     context: Context
     conflicts: Conflicts
+    is_blind: bool = False
+    hidden: Sequence[Value] = ()
 
     @property
     def replaces_for_good(self) -> bool:
@@ -129,7 +137,7 @@ class VersionGenerator:
             BadRequest: the key would have too many siblings, or too large ones.
             NotReady: it is a touch, and the own copy is behind.
         """
-        value, context = put.value, put.context
+        value, context, held = put.value, put.context, state
         if is_touch(value):
             now_ms = self._cluster_ms()
             return state_after_touch(
@@ -144,7 +152,10 @@ class VersionGenerator:
         elif self._is_hinted(put.key):
             # A hint may be ahead of the local copy, if the copy was damaged or this node was a
             # stand-in.
-            value, context = apply_policy(self.known(put.key), value, context, put.conflicts)
+            held = state.merge(known := self.known(put.key))
+            value, context = apply_policy(known, value, context, put.conflicts)
+        if put.context and put.conflicts is Conflicts.LATEST and not put.is_blind:
+            put.hidden = hidden_by_write(held, value, put.context, self._cluster_ms)
         after = state_after_write(state, actor, minted_count, value, context, put.conflicts)
         self._check_size(put, state, after)
         return after

@@ -1,0 +1,124 @@
+"""The buckets without siblings that have hidden concurrent writes (`core/hidden_writes.py`)."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from dynamo.core.ids import Bucket, NodeId
+from dynamo.core.reports.fields import Name, Whole
+from dynamo.core.reports.wording import pluralize
+
+BUCKETS_MAX: Final = 16
+"""The most buckets that a node remembers, and that a report has."""
+
+KEPT_S: Final = 24 * 3600
+"""How long a node reports a bucket after its last hidden write."""
+
+_NAMED_MAX: Final = 3
+_NAME_CHARS_MAX: Final = 60
+
+_REMEDIES: Final = (
+    "To keep concurrent writes as siblings, set `allow_mult=true`. To refuse the later one, write"
+    ' with `If-Match`, or use a bucket type with `{"consistent": true}`. If the newest is meant to'
+    " win, set `last_write_wins=true`."
+)
+
+
+class NodeHiddenWrites(Struct, frozen=True, kw_only=True):
+    """What one node has counted in one bucket; `name` and `age_ms` are of the last hidden write."""
+
+    name: Name
+    writes: Whole
+    age_ms: Whole
+
+
+class BucketHiddenWrites(Struct, frozen=True, kw_only=True):
+    """The hidden writes of one bucket. In names, bytes that are not UTF-8 are lone surrogates.
+
+    Attributes:
+        key: the key of the last one; null unless the caller may list the bucket's keys.
+        writes: how many the running nodes have counted.
+        last_at_ms: when the last one was counted.
+    """
+
+    bucket_type: str
+    bucket: str
+    key: str | None
+    writes: int
+    last_at_ms: int
+
+
+class HiddenWrites(Struct, frozen=True, kw_only=True):
+    """The concurrent writes that buckets without siblings have hidden.
+
+    Attributes:
+        buckets: those that hid one in the last 24 hours, the most writes first.
+        sentence: the first of them in words; empty if there is none.
+        to_do: the remedies; empty if there is no bucket.
+        silent: nodes that did not answer, or do not count, as before 0.6.0.
+    """
+
+    buckets: Sequence[BucketHiddenWrites] = ()
+    sentence: str = ""
+    to_do: str = ""
+    silent: Sequence[NodeId] = ()
+
+    def with_keys_if(self, may_list: Callable[[Bucket], bool]) -> "HiddenWrites":
+        """This report with only the keys of the buckets that the caller `may_list`."""
+
+        def is_listable(one: BucketHiddenWrites) -> bool:
+            names = one.bucket_type, one.bucket
+            try:
+                return may_list(Bucket(*(name.encode(errors="surrogateescape") for name in names)))
+            except UnicodeError:  # a peer may send any text
+                return False
+
+        buckets = [one if is_listable(one) else replace(one, key=None) for one in self.buckets]
+        return describe_hidden_writes(buckets, self.silent)
+
+
+def add_up_hidden_writes(
+    reports: Mapping[NodeId, Sequence[NodeHiddenWrites] | None], now_ms: int
+) -> HiddenWrites:
+    """The report of a cluster, from those of its nodes."""
+    counts = [count for report in reports.values() for count in report or ()]
+    buckets: dict[tuple[str, str], BucketHiddenWrites] = {}
+    for count in sorted(counts, key=lambda count: -count.age_ms):
+        bucket_type, bucket, key = count.name
+        earlier = buckets.get((bucket_type, bucket))
+        buckets[bucket_type, bucket] = BucketHiddenWrites(
+            bucket_type=bucket_type,
+            bucket=bucket,
+            key=key,
+            writes=count.writes + (earlier.writes if earlier else 0),
+            last_at_ms=now_ms - count.age_ms,
+        )
+    most = sorted(buckets.values(), key=lambda one: -one.writes)[:BUCKETS_MAX]
+    return describe_hidden_writes(most, [node for node, one in reports.items() if one is None])
+
+
+def describe_hidden_writes(
+    buckets: Sequence[BucketHiddenWrites], silent: Sequence[NodeId]
+) -> HiddenWrites:
+    """A report with the words for its buckets: each with an example key, and the remedies."""
+    if not buckets:
+        return HiddenWrites(silent=silent)
+    clauses = [*map(_describe_bucket, buckets[:_NAMED_MAX])]
+    if others := buckets[_NAMED_MAX:]:
+        writes = sum(one.writes for one in others)
+        clauses.append(f"{writes:,} in {pluralize(len(others), 'other bucket')}")
+    sentence = f"Concurrent writes were stored, but are hidden: {'; '.join(clauses)}."
+    return HiddenWrites(buckets=buckets, sentence=sentence, to_do=_REMEDIES, silent=silent)
+
+
+def _describe_bucket(one: BucketHiddenWrites) -> str:
+    of_type = "" if one.bucket_type == "default" else f" of type {_quote(one.bucket_type)}"
+    example = "" if one.key is None else f", such as one of key {_quote(one.key)}"
+    return f"{one.writes:,} in bucket {_quote(one.bucket)}{of_type}{example}"
+
+
+def _quote(name: str) -> str:
+    """A user's name in quotes, shortened, and with all that is not printable escaped."""
+    return repr(name[:_NAME_CHARS_MAX]) + "..." * (len(name) > _NAME_CHARS_MAX)

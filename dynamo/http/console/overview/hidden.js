@@ -1,0 +1,32 @@
+// The buckets without siblings that have hidden concurrent writes.
+
+import { answer } from "../lib/answers.js";
+import { h } from "../lib/dom.js";
+import { moment, number } from "../lib/format.js";
+import { card, columns, heading, keyLink, prose } from "../lib/widgets.js";
+
+const TITLE = "Hidden writes";
+
+export function hiddenWritesCard(health) {
+  if (!health.nodes.some((one) => one.vitals?.hidden_writes)) return null;
+  return card(TITLE, answer("/admin/hidden-writes", { everyS: 5 }), ({ buckets, to_do }) => [
+    heading(TITLE, "These writes were stored, but a concurrent one hides each of them."),
+    h(
+      "table",
+      columns(["Bucket", "Example key", "Last (UTC)"], ["Writes"]),
+      h("tbody", buckets.map(row)),
+    ),
+    h("p.note", prose(to_do)),
+  ]);
+}
+
+function row(one) {
+  const bucket = one.bucket_type === "default" ? one.bucket : `${one.bucket_type}/${one.bucket}`;
+  return h(
+    "tr",
+    h("th", { scope: "row" }, h("bdi", bucket)),
+    h("td", one.key == null ? h("span.muted", "needs riak_kv.list_keys") : keyLink(one, one.key)),
+    h("td", moment(one.last_at_ms)),
+    h("td.num", number(one.writes)),
+  );
+}

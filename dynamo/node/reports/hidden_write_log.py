@@ -1,0 +1,83 @@
+"""Counts the writes that buckets without siblings hide, by the rule of `core/hidden_writes.py`."""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.hidden_writes import hidden_by_merge
+from dynamo.core.ids import Key, decode_key
+from dynamo.core.metrics import Count, Metric
+from dynamo.core.quorum import Conflicts
+from dynamo.core.reports.fields import name_of
+from dynamo.core.reports.hidden_writes import BUCKETS_MAX, KEPT_S, NodeHiddenWrites
+from dynamo.core.siblings import Siblings
+from dynamo.core.values import Value
+from dynamo.errors import CodecError
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Part
+
+
+class _BucketCount(NamedTuple):
+    writes: int
+    last_key: Key
+    last_at_s: float
+
+
+class HiddenWriteLog(Part):
+    """This node's count of hidden writes, in all and for the buckets that had the latest ones."""
+
+    def __init__(
+        self, view: ClusterView, clock_s: Callable[[], float], cluster_ms: Callable[[], int]
+    ) -> None:
+        self._view = view
+        self._clock_s = clock_s
+        self._cluster_ms = cluster_ms
+        self._total = 0
+        self._buckets: dict[tuple[bytes, bytes], _BucketCount] = {}  # the latest last
+
+    def metrics(self) -> Sequence[Metric]:
+        meaning = "concurrent writes that a bucket without siblings hid; one node counts each"
+        return [Count("hidden_writes", meaning, lambda: self._total)]
+
+    def on_merge(self, encoded: bytes, held: Siblings, merged: Siblings) -> None:
+        """Count what a merge into this node's copy has hidden, if it is the key's first primary."""
+        with suppress(CodecError):  # reads report a malformed value
+            if (
+                self._properties_if_hiding(decode_key(encoded)) is not None
+                and self._view.me in self._view.primaries(encoded)[:1]
+            ):
+                self.count(encoded, hidden_by_merge(held, merged, self._cluster_ms()))
+
+    def count(self, encoded: bytes, hidden: Sequence[Value]) -> None:
+        """Count the hidden values and tombstones of an encoded key."""
+        key, now_s = decode_key(encoded), self._clock_s()
+        if (properties := self._properties_if_hiding(key)) is None:
+            return
+        evicts = properties.eviction is not Eviction.NONE  # then a tombstone may be no client's
+        if not (writes := sum(not (evicts and value.deleted) for value in hidden)):
+            return
+        self._total += writes
+        earlier = self._buckets.pop(key[:2], None)
+        if earlier is not None and now_s - earlier.last_at_s < KEPT_S:
+            writes += earlier.writes
+        self._buckets[key[:2]] = _BucketCount(writes, key, now_s)
+        if len(self._buckets) > BUCKETS_MAX:
+            del self._buckets[next(iter(self._buckets))]
+
+    def report(self) -> list[NodeHiddenWrites]:
+        """The buckets that hid a write lately, unless their properties have changed since."""
+        now_s = self._clock_s()
+        return [
+            NodeHiddenWrites(name=name_of(key), writes=writes, age_ms=round(1000 * (now_s - at_s)))
+            for writes, key, at_s in self._buckets.values()
+            if now_s - at_s < KEPT_S and self._properties_if_hiding(key) is not None
+        ]
+
+    def _properties_if_hiding(self, key: Key) -> Properties | None:
+        """The properties of a key's bucket, unless it has chosen how to treat concurrent writes."""
+        properties = self._view.properties.of(key[:2])
+        if properties is None or properties.consistent:
+            return None
+        return properties if properties.conflicts is Conflicts.LATEST else None

@@ -1,0 +1,42 @@
+"""The report on hidden writes, from those of the nodes."""
+
+from dynamo.core.reports.hidden_writes import BUCKETS_MAX, NodeHiddenWrites, add_up_hidden_writes
+
+
+def count(bucket, key, writes=1, age_ms=0, bucket_type="default"):
+    return NodeHiddenWrites(name=(bucket_type, bucket, key), writes=writes, age_ms=age_ms)
+
+
+def test_the_counts_of_nodes_add_up_and_the_latest_key_is_the_example():
+    reports = {"n1": [count("a", "x"), count("b", "new", 2, 5)], "n2": [count("b", "old", 3, 9)]}
+    report = add_up_hidden_writes(reports | {"n3": None, "n4": []}, 100)
+    assert [(one.bucket, one.key, one.writes, one.last_at_ms) for one in report.buckets] == [
+        ("b", "new", 5, 95),
+        ("a", "x", 1, 100),
+    ]
+    assert report.silent == ["n3"]
+    assert all(word in report.sentence for word in ("5", "'b'", "'new'"))
+    for remedy in ("allow_mult=true", "If-Match", '{"consistent": true}', "last_write_wins=true"):
+        assert remedy in report.to_do
+
+
+def test_without_a_hidden_write_nothing_is_said():
+    report = add_up_hidden_writes({"n1": []}, 0)
+    assert (report.sentence, report.to_do) == ("", "")
+
+
+def test_many_long_and_unprintable_names_give_a_short_printable_sentence():
+    counts = [count(f"b{at}\n", "\x1b[2J\udcff\u202e" + "k" * 8000) for at in range(40)]
+    report = add_up_hidden_writes({"n1": counts}, 0)
+    assert len(report.buckets) == BUCKETS_MAX
+    assert report.sentence.isprintable()
+    assert len(report.sentence) < 600
+
+
+def test_a_key_that_may_not_be_listed_is_also_not_in_the_sentence():
+    counts = [count("open", "shown"), count("closed", "secret"), count("\ud800", "secret")]
+    report = add_up_hidden_writes({"n1": counts}, 0)
+    shown = report.with_keys_if(lambda bucket: bucket != (b"default", b"closed"))
+    assert "'shown'" in shown.sentence
+    assert "'closed'" in shown.sentence
+    assert "secret" not in repr(shown)

@@ -1,0 +1,48 @@
+"""What a node keeps of the hidden writes that it has counted."""
+
+from types import SimpleNamespace
+
+from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.ids import Key, encode_key
+from dynamo.core.quorum import Conflicts
+from dynamo.core.reports.hidden_writes import KEPT_S
+from dynamo.core.values import Value
+from dynamo.node.reports.hidden_write_log import HiddenWriteLog
+
+KEY = encode_key(Key(b"default", b"b", b"k"))
+VALUE, TOMBSTONE = Value(body=b"v"), Value(body=b"", deleted=True)
+
+
+def log_of(eviction, clock_s, *, consistent=False):
+    properties = SimpleNamespace(
+        conflicts=Conflicts.LATEST, eviction=eviction, consistent=consistent
+    )
+    view = SimpleNamespace(properties=SimpleNamespace(of=lambda _: properties))
+    return HiddenWriteLog(view, clock_s, lambda: 0)
+
+
+def test_a_bucket_leaves_the_report_a_day_after_its_last_hidden_write():
+    now_s = 0
+    log = log_of(Eviction.NONE, lambda: now_s)
+    log.count(KEY, [VALUE, TOMBSTONE])
+    now_s = KEPT_S - 1
+    assert [one.writes for one in log.report()] == [2]
+    now_s = KEPT_S
+    assert log.report() == []
+    log.count(KEY, [VALUE])
+    assert [one.writes for one in log.report()] == [1]
+    assert log.metrics()[0].read() == 3
+
+
+def test_in_a_cache_a_hidden_tombstone_may_be_an_eviction_and_does_not_count():
+    log = log_of(Eviction("allkeys-random"), lambda: 0)
+    log.count(KEY, [TOMBSTONE])
+    assert log.report() == []
+    log.count(KEY, [VALUE])
+    assert [one.writes for one in log.report()] == [1]
+
+
+def test_a_consistent_bucket_counts_nothing_since_what_it_hides_was_outranked():
+    log = log_of(Eviction.NONE, lambda: 0, consistent=True)
+    log.count(KEY, [VALUE])
+    assert (log.report(), log.metrics()[0].read()) == ([], 0)
