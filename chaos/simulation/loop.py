@@ -28,6 +28,7 @@ from chaos.simulation.process import (
     NumberedFuture,
     NumberedTask,
     Process,
+    ProcessLoop,
     process_in,
     process_of,
 )
@@ -49,15 +50,13 @@ class SimulationStuck(Exception):
     """Everything waits for ever, or time no longer passes, or the simulation ran past its limit."""
 
 
-class VirtualLoop(asyncio.BaseEventLoop):
+class VirtualLoop(ProcessLoop):
     """The loop.
 
     Attributes:
         errors: what reached the loop's exception handler; a simulation with any of these failed.
-        held: processes that are frozen or killed.
         application_processes: those that run an application's code, and not a node.
         seal: tells what was refused.
-        next_number: gives 1, 2, 3, ...: the age of things made in this loop.
     """
 
     _ready: deque[asyncio.Handle]
@@ -177,10 +176,6 @@ class VirtualLoop(asyncio.BaseEventLoop):
             raise SimulationStuck(f"not done after {self._limit_s} s:\n{self._waiting()}")
         if when_s > self._now_s:
             self._now_s, self._callbacks_at_jump = when_s, self._callbacks
-
-    def make_ready(self, handles: list[asyncio.Handle]) -> None:
-        """Run these next, in this order."""
-        self._ready.extend(handles)
 
     def _waiting(self) -> str:
         lines = []

@@ -7,12 +7,9 @@ at the very end, when the trace is closed, so that Python can tidy up.
 """
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextvars import Context, ContextVar, copy_context
-from typing import TYPE_CHECKING, Any, Self, TypeVar
-
-if TYPE_CHECKING:
-    from chaos.simulation.loop import VirtualLoop
+from typing import Any, Self, TypeVar
 
 T = TypeVar("T")
 
@@ -21,6 +18,22 @@ _current: ContextVar["Process | None"] = ContextVar("process", default=None)
 
 class ProcessDied(Exception):
     """The process was killed before it answered."""
+
+
+class ProcessLoop(asyncio.BaseEventLoop):
+    """What processes need of their event loop, which is the `VirtualLoop` of `loop.py`.
+
+    Attributes:
+        held: processes that are frozen or killed.
+        next_number: numbers the tasks and futures by their age.
+    """
+
+    held: list["Process"]
+    next_number: Callable[[], int]
+
+    def make_ready(self, handles: list[asyncio.Handle]) -> None:
+        """Run these callbacks next, in this order."""
+        self._ready.extend(handles)  # type: ignore[attr-defined]
 
 
 class Process:
@@ -33,7 +46,7 @@ class Process:
         frozen: nothing of it runs now.
     """
 
-    def __init__(self, loop: "VirtualLoop", name: str) -> None:
+    def __init__(self, loop: ProcessLoop, name: str) -> None:
         self.name = name
         self.context = copy_context()
         self.context.run(_current.set, self)
@@ -122,7 +135,7 @@ class NumberedTask(asyncio.Task[Any]):
     process: Process | None
 
     def __new__(
-        cls, *_: object, loop: "VirtualLoop", context: Context | None, **__: object
+        cls, *_: object, loop: ProcessLoop, context: Context | None, **__: object
     ) -> Self:
         task = super().__new__(cls)
         task.number = loop.next_number()
