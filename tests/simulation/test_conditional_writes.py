@@ -43,7 +43,7 @@ in_each_bucket = pytest.mark.parametrize(
 )
 
 
-def story(key=KEY, level=LEVEL_MAX):
+def story(key=KEY, level=LEVEL_MAX, excused=()):
     """Runs a story in a started world. It gets the primaries of the key, then the other nodes."""
 
     def run(told):
@@ -54,7 +54,7 @@ def story(key=KEY, level=LEVEL_MAX):
             first = primaries(world.node("n1"), key)
             return await told(world, *first, *sorted({*world.names} - {*first}))
 
-        return in_world(1, FIVE, scenario)
+        return in_world(1, FIVE, scenario, excused=excused)
 
     return run
 
@@ -102,6 +102,19 @@ def test_a_write_wins_over_a_value_from_a_fast_clock_that_its_coordinator_has_mi
         await until(lambda: not world.unwell(), within_s=30, every_s=0.001)
         assert await write(world, first, key, b"slow", if_match(seen))
         assert bodies(await read(world, second, key, r=3)) == [b"slow"]
+
+
+@pytest.mark.parametrize("key", [KEY, Key(b"ones", b"b", b"k")], ids=["quorum", "one"])
+@pytest.mark.parametrize("full_count", [1, 2, 3])
+def test_one_write_wins_although_the_disks_of_its_primaries_are_full(key, full_count):
+    @story(key, excused=["a write could not be stored"])
+    async def _(world, *nodes):
+        for node in nodes[:full_count]:
+            world.machines[node].disk.bytes_max = world.machines[node].disk.held_bytes
+        assert len(await winners(world, nodes, key, ONLY_CREATES)) == 1
+        for pause_s in (0, 1.5, 5):
+            await asyncio.sleep(pause_s)
+            assert not await winners(world, nodes, key, ONLY_CREATES)
 
 
 def test_only_a_condition_that_names_the_version_replaces_siblings():

@@ -18,9 +18,11 @@ from dynamo.core.datatypes.operations import Add, Update
 from dynamo.core.dumps.contents import PageGiven
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.moves.changes import Changes
+from dynamo.core.regions.changes import Sharing
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, ConditionFailed, LevelTooLow, RequestError
 from tests.simulation.one_object import bodies, context_in, if_match, read, remove, split, write
+from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.copies import held, holders, primaries
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.restoring import dumped, restored
@@ -413,6 +415,19 @@ def test_no_increment_is_lost_while_the_replicas_change(change):
             await asyncio.sleep(0.1)
             count += 2
         assert bodies(await read(world, others[0], KEY)) == [b"%d" % count]
+
+
+def test_a_consistent_bucket_is_not_shared_with_a_region():
+    async def sharing(globe):
+        await globe.link("eu", "us")
+        types = globe.worlds["eu"].node("eu1").bucket_types
+        await globe.worlds["eu"].call("eu1", lambda _: types.create(b"one", {"consistent": True}))
+        await globe.worlds["eu"].call("eu1", lambda _: types.activate(b"one"))
+        asked = Sharing(bucket_type="one", bucket="b", among=["eu", "us"])
+        with pytest.raises(BadRequest, match="consistent bucket cannot be shared"):
+            await globe.operate("eu", lambda it: it.share(asked))
+
+    on_globe(sharing)
 
 
 # -- levels --------------------------------------------------------------------------------------

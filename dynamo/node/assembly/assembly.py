@@ -41,6 +41,7 @@ from dynamo.node.extensions.updates.emptied import EmptiedKeys
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder
 from dynamo.node.extensions.updates.groups import UpdateGroups
 from dynamo.node.extensions.updates.hooks import ExtensionHooks
+from dynamo.node.extensions.updates.last_winners import LastWinners
 from dynamo.node.extensions.updates.object_requests import ObjectRequests
 from dynamo.node.extensions.updates.objects import ObjectUpdater
 from dynamo.node.extensions.updates.script_runner import ScriptRunner
@@ -233,7 +234,8 @@ class Assembly(Foundation, ABC):
         self.stores.objects.on_concurrent = self._hidden_writes.on_merge
         puts = PutSteps(ctx, view, batcher, writer, contexts, self._hidden_writes.count)
         groups = UpdateGroups(ctx, view, batcher, observers)
-        objects = ObjectUpdater(self._versions, ctx.config.siblings_bytes_max)
+        winners = LastWinners(ctx, self._session_search)
+        objects = ObjectUpdater(self._versions, winners, ctx.config.siblings_bytes_max)
         updates = UpdateSteps(
             view,
             time,
@@ -246,6 +248,7 @@ class Assembly(Foundation, ABC):
             Updater(ctx, view, time, replica, modes, terms, forests, self.script_runner, objects),
             writer,
             UpdateWriter(ctx, writer, forests, chunks, self._space),
+            winners,
         )
         self.coordinator = DataTypeCoordinator(
             ctx, view, time, modes, batcher, writer, puts, updates, groups, observers

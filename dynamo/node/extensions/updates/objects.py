@@ -2,8 +2,8 @@
 
 In a consistent bucket they are ordered (`core/consistent.py`). In any other bucket the operation is
 a conditional put or delete. Its coordinator checks and writes without yielding, and its own copy
-has the writes that it has decided before. So of several racing writes, only the first finds its
-condition true.
+has the writes that it has decided before (`last_winners.py`). So of several racing writes, only
+the first finds its condition true.
 """
 
 from dynamo.core import consistent
@@ -19,6 +19,7 @@ from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings, join_contexts
 from dynamo.core.views import view_of
 from dynamo.errors import BadRequest
+from dynamo.node.extensions.updates.last_winners import LastWinners
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.writes.version_generator import PutChange, VersionGenerator
 
@@ -26,8 +27,11 @@ from dynamo.node.requests.writes.version_generator import PutChange, VersionGene
 class ObjectUpdater:
     """Computes the state of a key after an `ObjectOperation`."""
 
-    def __init__(self, versions: VersionGenerator, siblings_bytes_max: int) -> None:
+    def __init__(
+        self, versions: VersionGenerator, winners: LastWinners, siblings_bytes_max: int
+    ) -> None:
         self._versions = versions
+        self._winners = winners
         self._bytes_max = siblings_bytes_max
 
     def apply(
@@ -42,6 +46,7 @@ class ObjectUpdater:
 
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
+            Outranked: `before` lacks the key's last conditional write.
             QuorumError: see `ObjectView.require_known_absence`.
         """
         operation = request.object_operation
@@ -64,6 +69,7 @@ class ObjectUpdater:
         minted_count: int,
         moment: Moment,
     ) -> UpdateOutcome:
+        self._winners.require_seen(request, before)
         conflicts, context = operation.conflicts, operation.context
         view = view_of(before, conflicts, lambda: moment.now_ms, not request.primaries)
         mismatch = find_mismatch(operation.condition, view.as_resource())

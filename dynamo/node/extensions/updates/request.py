@@ -65,6 +65,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         is_pipeline: its members are pipelined commands of one client, not started individually.
         has_waited: it has waited for the read of another update, and does not wait again.
         is_alone: its group was refused, so it now runs outside any group.
+        has_missed_winner: its read has lacked the key's last conditional write (`last_winners.py`).
         results: the result of each operation.
         clock: the encoded clock of the key afterwards.
     """
@@ -77,6 +78,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     is_pipeline: bool = False
     has_waited: bool = False
     is_alone: bool = False
+    has_missed_winner: bool = False
     attempt: UpdateAttempt = field(default_factory=UpdateAttempt)
     results: list[Result] = field(default_factory=list)
     clock: bytes = b""

@@ -63,6 +63,7 @@ from dynamo.node.extensions.ordering.terms import CannotCoordinate, Terms
 from dynamo.node.extensions.updates import ordered
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder, to_message
 from dynamo.node.extensions.updates.groups import UpdateGroups
+from dynamo.node.extensions.updates.last_winners import LastWinners
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.updater import Updater, quorums_for
 from dynamo.node.extensions.updates.writer import UpdateWriter
@@ -107,6 +108,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         updater: Updater,
         writer: Writer,
         update_writer: UpdateWriter,
+        winners: LastWinners,
     ) -> None:
         self._view = view
         self._time = time
@@ -120,6 +122,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         self._updater = updater
         self._writer = writer
         self._update_writer = update_writer
+        self._winners = winners
 
     async def run(self, request: AnyUpdateRequest) -> None:
         forwarder, sender, pause_s = self._forwarder, request.forwarded, 0.0
@@ -208,6 +211,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         until_s = min(request.deadline_s, request.attempt.sends_until_s)
         await self._reader.read(request, until_s)
         await self._updater.read_before(request, until_s)
+        if request.has_missed_winner:
+            await self._winners.search(request, until_s)
         if self._updater.may_settle(request):
             await self._updater.settle(request, until_s)
 
@@ -292,6 +297,11 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         # Record the stamp, because the key's next update must build on this write.
         if attempt.term is not None and updated.is_stamped:
             attempt.term.last_stamps[request.encoded] = attempt.write_condition
+        if (
+            type(operation := request.object_operation) is ReplaceObject
+            and not operation.is_ordered
+        ):
+            self._winners.record(request, updated.state)
         if not attempt.written or attempt.is_final:
             if request.trace is not None:
                 request.trace.cancel_write()
@@ -317,6 +327,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
             ordered.end(request, request.attempt.term)
             if self._groups.reading.get(request.encoded) is request:
                 self._groups.release(request.encoded)
+        if request.object_operation is not None:
+            self._winners.end(request)
         if request.error is None and (updated := request.attempt.updated) is not None:
             request.results, request.clock = updated.results, clock_of(request.attempt.written)
             if updated.due_ms is not None and self._time.now_ms() > updated.due_ms:

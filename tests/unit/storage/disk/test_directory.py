@@ -125,6 +125,18 @@ def test_a_directory_keeps_the_format_of_the_last_release_until_its_level_is_rai
     assert (directory.level, version) == (2, 7)
 
 
+def test_a_directory_of_format_10_gets_format_11_only_with_level_6(tmp_path):
+    file = of_format(tmp_path, 10)
+    directory = opened(tmp_path)
+    directory.migrate(map_bytes_max=2**24)
+    assert (directory.level, json.loads(file.read_text())["format"]) == (5, 10)
+    directory.raise_level(6)
+    directory.close()
+    directory = opened(tmp_path)
+    directory.close()
+    assert (directory.level, json.loads(file.read_text())["format"]) == (6, 11)
+
+
 def of_format(path, version):
     """Make the data directory one of an older format; returns its format file."""
     opened(path).close()

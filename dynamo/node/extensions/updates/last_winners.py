@@ -1,0 +1,72 @@
+"""Makes a coordinator check each conditional write against the last one that it has let through.
+
+Its own copy usually has that write. But if its disk has refused it, the write may be only on
+stand-ins, which a read does not ask while the primaries answer. So the coordinator remembers the
+dot of each key's last winner, and searches for it as a read with a session token does.
+"""
+
+from collections import OrderedDict
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from dynamo.core.session_tokens import SessionEntry
+from dynamo.core.siblings import Context, Siblings
+from dynamo.errors import DeadlineExceeded, Outranked
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
+from dynamo.node.requests.reads.session_search import SessionSearch
+
+KEYS_MAX: Final = 2**14
+"""The most keys whose last winner is remembered, in about 400 bytes each."""
+
+
+class _Winner(NamedTuple):
+    """The dot of a write, and its attempt for as long as it is under way."""
+
+    dot: Context
+    running: UpdateAttempt | None
+
+
+class LastWinners:
+    """The last conditional write that this node has made, for recent keys of ordinary buckets."""
+
+    def __init__(self, ctx: NodeContext, search: SessionSearch) -> None:
+        self._clock_s = ctx.clock_s
+        self._search = search
+        self._by_key_hash: OrderedDict[int, _Winner] = OrderedDict()
+
+    def record(self, request: AnyUpdateRequest, state: Siblings) -> None:
+        """Note that a write's condition has held, and that `state` is about to be sent."""
+        if (actor := request.attempt.minted_by) is None:
+            return
+        winners, name = self._by_key_hash, hash(request.encoded)
+        winners[name] = _Winner({actor: state.entries[actor][0]}, request.attempt)
+        winners.move_to_end(name)
+        if len(winners) > KEYS_MAX:
+            winners.popitem(last=False)
+
+    def end(self, request: AnyUpdateRequest) -> None:
+        """Note that a write has ended, so that a search finds it unless it is stored nowhere."""
+        winner = self._by_key_hash.get(name := hash(request.encoded))
+        if winner is not None and winner.running is request.attempt:
+            self._by_key_hash[name] = _Winner(winner.dot, None)
+
+    def require_seen(self, request: AnyUpdateRequest, state: Siblings) -> None:
+        """Raise `Outranked`, so that the request begins again, if `state` lacks the last winner."""
+        winner = self._by_key_hash.get(hash(request.encoded))
+        if winner is not None and not state.clock().has_seen(winner.dot):
+            request.has_missed_winner = True
+            raise Outranked("an earlier conditional write of the key is not stored yet")
+
+    async def search(self, request: AnyUpdateRequest, until_s: float) -> None:
+        """Merge the last winner into `request.state`, or forget it if no node shows it in time."""
+        winner = self._by_key_hash.get(name := hash(request.encoded))
+        if winner is None or winner.running or request.state.clock().has_seen(winner.dot):
+            return
+        until_s = self._clock_s() + (until_s - self._clock_s()) / 3
+        with suppress(DeadlineExceeded):
+            found = await self._search.here(request.encoded, SessionEntry(winner.dot, 0), until_s)
+            request.state = request.state.merge(found)
+        is_lost = not request.state.clock().has_seen(winner.dot)
+        if is_lost and self._by_key_hash.get(name) is winner:
+            del self._by_key_hash[name]
