@@ -85,7 +85,7 @@ class _Followers(list[OnCommit]):
     is_used = False
 
     def tell(self, on_done: OnCommit, error: StorageError | None) -> None:
-        on_done(error if self.is_used else if_unused(error))
+        on_done(error if error is None or self.is_used else if_unused(error))
 
 
 _Pending = tuple[bytes, _Followers]
@@ -201,7 +201,9 @@ class ObjectStore(ObjectReader):
         """A key's change in a batch. If there is none, add one that keeps the newest state."""
         change = batch.get(key)
         if change is None:
-            held = self._newest(storage_key := self._storage_key(key))
+            storage_key = self._storage_key(key)
+            read = self._newest if storage_key in self._pending else self._committed
+            held = read(storage_key) or b""
             change = batch[key] = ObjectChange(storage_key, key, held, held)
         return change
 
