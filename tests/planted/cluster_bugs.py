@@ -4,7 +4,6 @@ They are for the lab: each must be convicted by one of its experiments. They are
 `bugs.py` are.
 """
 
-import asyncio
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,11 +11,12 @@ from dataclasses import replace
 from typing import Any, Final
 from zlib import crc32
 
+from dynamo.api.objects import Objects
 from dynamo.core import conflicts
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings
 from dynamo.core.tally import QuorumVerdict, ReadTally
-from dynamo.http.resources.object_writes import ObjectWrites
+from dynamo.errors import ConditionFailed
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
@@ -216,26 +216,20 @@ def never_compares_the_last_partition() -> Iterator[None]:
 @contextmanager
 def checks_conditions_after_writing() -> Iterator[None]:
     """A write with `If-None-Match` or `If-Match` is stored, and then refused with 412."""
-    refusals: dict[Any, Any] = {}
 
-    def wrong_check(right: Wrong) -> Wrong:
-        async def check(it: ObjectWrites, *args: Any) -> Any:
-            refusals[asyncio.current_task()], *rest = await right(it, *args)
-            return None, *rest
+    def wrong(right: Wrong) -> Wrong:
+        async def put(it: Objects, *args: Any, **options: Any) -> Any:
+            try:
+                return await right(it, *args, **options)
+            except ConditionFailed:
+                await right(it, *args, **{**options, "condition": None})
+                raise
 
-        return check
+        return lambda it, *args, **options: (
+            put(it, *args, **options) if options.get("condition") else right(it, *args, **options)
+        )
 
-    def wrong_store(right: Wrong) -> Wrong:
-        async def store(it: ObjectWrites, *args: Any) -> Any:
-            reply = await right(it, *args)
-            return refusals.pop(asyncio.current_task(), None) or reply
-
-        return store
-
-    with (
-        replaced(ObjectWrites, "_check_conditions", wrong_check),
-        replaced(ObjectWrites, "store", wrong_store),
-    ):
+    with replaced(Objects, "put", wrong):
         yield
 
 
