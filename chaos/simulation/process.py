@@ -134,9 +134,7 @@ class NumberedTask(asyncio.Task[Any]):
     number: int
     process: Process | None
 
-    def __new__(
-        cls, *_: object, loop: ProcessLoop, context: Context | None, **__: object
-    ) -> Self:
+    def __new__(cls, *_: object, loop: ProcessLoop, context: Context | None, **__: object) -> Self:
         task = super().__new__(cls)
         task.number = loop.next_number()
         task.process = process_in(context)

@@ -88,6 +88,23 @@ def test_of_two_clients_with_one_context_the_first_is_counted_through_any_node()
     in_world(1, FIVE, scenario)
 
 
+def test_a_delete_without_a_context_hides_no_write_that_comes_after_its_read():
+    async def scenario(world):
+        await world.start_all()
+        first, *others = primaries(world.node("n1"), KEY)
+        for node in sorted({*world.names} - {*others}):  # so `first` coordinates every write
+            for delay_ms in range(8):
+                await put(world, first)
+                delete = world.ask(node, lambda api: api.objects.delete(KEY, None, ALL, 9))
+                deleting = asyncio.ensure_future(delete)
+                await asyncio.sleep(delay_ms / 2000)
+                await put(world, first)
+                await deleting
+        assert counted(world) == 0
+
+    in_world(1, FIVE, scenario)
+
+
 def test_a_split_hides_one_write_of_each_key_however_often_it_is_read_and_repaired():
     async def scenario(world):
         await world.start_all()

@@ -229,7 +229,7 @@ class ForwardPut(Request[PutDone], omit_defaults=True):
         return_state: return the state after the write.
         trace: return a receipt.
         epoch: the epoch of the sender's placement.
-        is_blind: the client sent no context, and `context` is that of its session.
+        is_blind: the client sent no context, and `context` is that of its session or of a read.
     """
 
     key: bytes

@@ -253,7 +253,7 @@ class DataTypeCoordinator(Coordinator):
         ) is not None and share.deletes_win
         # The siblings of a data type are merged, so a concurrent update would keep the deleted
         # entries alive. To remove them, the tombstone must record the dots that it has seen.
-        seen = None
+        seen, is_blind = None, context is None
         if context is None:
             try:
                 self._check_reachable(key, write, trace)
@@ -298,7 +298,7 @@ class DataTypeCoordinator(Coordinator):
         tombstone = Value(body=b"", content_type="", modified_at_ms=ctx.wall_ms(), deleted=True)
         if seen:
             tombstone = to_value(Version(seen), tombstone.modified_at_ms)
-        putting = self.put(key, tombstone, context, write, conflicts, **terms())
+        putting = self.put(key, tombstone, context, write, conflicts, is_blind=is_blind, **terms())
         return await putting.with_result(result_of)
 
     def _check_reachable(self, key: Key, quorum: WriteQuorum, trace: Trace | None) -> None:

@@ -96,7 +96,7 @@ class ObjectUpdater:
             return deleted._replace(results=[result.packed()])
         if conflicts is not Conflicts.SIBLINGS:
             replaced = join_contexts(replaced, request.known or {})
-        put = PutChange(request.encoded, operation.value, replaced, conflicts)
+        put = PutChange(request.encoded, operation.value, replaced, conflicts, is_blind=True)
         after = self._versions.state_after(put, before, actor, minted_count)
         if operation.returns_state and len(state := encode_siblings(after)) <= self._bytes_max:
             result.state = state
