@@ -14,10 +14,10 @@ import click
 from rich.console import Console
 from rich.table import Column, Table
 
-from chaos.checkers.findings import Verdict
 from chaos.checkers.history.entries import BYTES_MAX
 from chaos.checkers.history.judging import LEVELS, decide, judge
 from chaos.checkers.history.reading import read_history
+from chaos.checkers.outcomes import Verdict
 from chaos.commands import exec_, new
 from chaos.errors import LabError, RecordingError, SettingError
 from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, SETS

@@ -1,111 +1,36 @@
-"""What is concluded from a recording: verdicts, figures, and what to draw.
+"""What is concluded from a recording: measurements, tables, and what to draw.
 
-All of it follows from the recording alone, so a report can be made again from a run's files.
+All of it follows from the recording alone, so a report can be made again from a run's files. Names
+of numbers end in their unit (`outcomes.Numbers`), and `report/` makes labels and sentences of them.
 """
 
-import enum
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, get_args
 
 import msgspec
 
-from chaos.checkers.recordings.recording import Operation
+from chaos.checkers.outcomes import RuleOutcome, Verdict
+
+_JSON_NAMES = {"trial": "take", "trials": "takes", "description": "said", "measurements": "figures"}
 
 SPOILED_MAX = 2
 """Requests of one mode, side and action that may fail against the prediction."""
 
 
-class Verdict(enum.StrEnum):
-    """The result of a rule or of a run."""
-
-    PASS = "pass"
-    FAIL = "fail"
-    INVALID = "invalid"
-    """Faults or load were not as planned, so nothing may be concluded."""
-
-
-def overall(verdicts: Iterable[Verdict]) -> Verdict:
-    """FAIL if anything did, else INVALID if anything is, else PASS."""
-    found = set(verdicts)
-    return next((v for v in (Verdict.FAIL, Verdict.INVALID) if v in found), Verdict.PASS)
-
-
-class Breach(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One case in which a rule is broken. The report adds the key's history and the faults.
-
-    Attributes:
-        said: what is wrong, as a whole clause.
-        operations: indexes of the requests that show it.
-        place: bucket and key; those of the last request if not given.
-        node: where it was found, if not in an answer.
-        read: the read that shows it, given whole because `Trial.last_reads` are numbered apart.
-        at_s: when it was found, if by no request of the history and before the end.
-    """
-
-    said: str
-    operations: tuple[int, ...] = ()
-    place: tuple[str, str] | None = None
-    node: str = ""
-    read: Operation | None = None
-    at_s: float | None = None
-
-
-class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}):
-    """The result of one rule in one trial.
-
-    Attributes:
-        rule: its name, e.g. `no acknowledged write is lost`.
-        said: what was found, with numbers, in one sentence.
-        trial: its name; "" for the run as a whole.
-        evidence: indexes of a few operations that show it.
-        is_safety: a breach counts even if faults or load were not as planned.
-    """
-
-    rule: str
-    verdict: Verdict
-    said: str
-    trial: str = ""
-    evidence: tuple[int, ...] = ()
-    is_safety: bool = False
-    breaches: tuple[Breach, ...] = ()
-
-
-def deciding(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
-    """The outcomes that decide a run, safety rules first; none for a PASS.
-
-    A busy machine or a broken lab spoils predictions and latencies. So in a trial with an INVALID
-    outcome, only a safety rule can FAIL.
-    """
-    outcomes = sorted(rules, key=lambda one: not one.is_safety)
-    invalid = [one for one in outcomes if one.verdict is Verdict.INVALID]
-    spoiled = {one.trial for one in invalid}
-    fails = [
-        one
-        for one in outcomes
-        if one.verdict is Verdict.FAIL
-        and (one.is_safety or not (spoiled if one.trial == "" else one.trial in spoiled))
-    ]
-    return fails or invalid
-
-
-def verdict_on(rules: Iterable[RuleOutcome]) -> Verdict:
-    """What all rules of a run say together."""
-    return overall(one.verdict for one in deciding(rules))
-
-
-class Measurement(msgspec.Struct, frozen=True, rename={"trial": "take"}):
+class Measurement(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     """A measured number, beside its prediction if there is one.
 
     Attributes:
-        unit: `%`, `ms`, `s`, ...; shown after the number.
         tolerance: the largest allowed difference; None if the prediction is not checked.
+        group: what it was measured of, such as a mode, if a trial has several of this name.
     """
 
-    label: str
+    name: str
     measured: float | None
-    unit: str = ""
     predicted: float | None = None
     tolerance: float | None = None
     trial: str = ""
+    group: str = ""
 
     @property
     def holds(self) -> bool:
@@ -114,7 +39,7 @@ class Measurement(msgspec.Struct, frozen=True, rename={"trial": "take"}):
         return self.measured is not None and abs(self.measured - self.predicted) <= self.tolerance
 
 
-class Availability(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}):
+class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     """The percentage of requests that were answered in one mode, on one side, during a fault.
 
     Attributes:
@@ -152,6 +77,11 @@ class StalenessPoint(msgspec.Struct, frozen=True, kw_only=True):
     predicted: float
     reads: int
 
+    @property
+    def error(self) -> float:
+        """The distance from the prediction, in percentage points."""
+        return abs(self.measured - self.predicted)
+
 
 class StalenessCurve(msgspec.Struct, frozen=True, kw_only=True):
     """One mode's points."""
@@ -160,18 +90,18 @@ class StalenessCurve(msgspec.Struct, frozen=True, kw_only=True):
     points: tuple[StalenessPoint, ...]
 
 
-class Lanes(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}):
+class Lanes(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     """Requests to draw as bars, with a lane for each client.
 
     Attributes:
-        said: how to read it, step by step.
+        description: how to read it, step by step.
         operations: indexes into the trial's history.
         highlight: those that prove the point.
     """
 
     trial: str
     title: str
-    said: str
+    description: str
     operations: tuple[int, ...]
     highlight: tuple[int, ...] = ()
 
@@ -256,28 +186,33 @@ class Cost(msgspec.Struct, frozen=True, kw_only=True):
     setup: str = ""
 
 
-class Table(msgspec.Struct, frozen=True, kw_only=True):
-    """Any other numbers, with a sentence that says what they teach."""
+class Table(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
+    """Any other numbers, with a `description` of what they teach.
+
+    Attributes:
+        records: for each row, its values by the name of the column.
+        pair_template: shows a value that is a pair of numbers.
+    """
 
     title: str
-    said: str
-    columns: tuple[str, ...]
-    rows: tuple[tuple[str, ...], ...]
-
-    @classmethod
-    def of(cls, title: str, said: str, rows: Iterable[Mapping[str, object]]) -> "Table":
-        """From rows that have their cells by the name of the column."""
-        listed = list(rows)
-        cells = tuple(tuple(map(str, row.values())) for row in listed)
-        return cls(title=title, said=said, columns=tuple(listed[0] if listed else ()), rows=cells)
+    description: str
+    records: Sequence[Mapping[str, object]]
+    pair_template: str = "{} / {}"
 
 
-class Findings(msgspec.Struct, frozen=True, kw_only=True):
-    """What an experiment concludes from a recording; `observed` sums it up in words."""
+class Observation(msgspec.Struct, frozen=True):
+    """Named values, and the template of the sentence that `report/sentences.py` makes of them."""
 
-    observed: str = ""
+    template: str
+    values: Mapping[str, object] = {}
+
+
+class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
+    """What an experiment concludes from a recording; `observations` sum it up."""
+
+    observations: tuple[Observation, ...] = ()
     rules: tuple[RuleOutcome, ...] = ()
-    figures: tuple[Measurement, ...] = ()
+    measurements: tuple[Measurement, ...] = ()
     availability: tuple[Availability, ...] = ()
     staleness: tuple[StalenessCurve, ...] = ()
     lanes: tuple[Lanes, ...] = ()
@@ -285,17 +220,50 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True):
     costs: tuple[Cost, ...] = ()
     tables: tuple[Table, ...] = ()
 
-
-def joined(found: Sequence[Findings]) -> Findings:
-    """Several findings as one, in their order."""
-    lists = [name for name in Findings.__struct_fields__ if name != "observed"]
-    return Findings(
-        observed=" ".join(one.observed for one in found if one.observed),
-        **{name: tuple(each for one in found for each in getattr(one, name)) for name in lists},
-    )
+    @property
+    def comparisons(self) -> list[Measurement | Availability]:
+        """The numbers that are held to a prediction."""
+        both: list[Measurement | Availability] = [*self.measurements, *self.availability]
+        return [one for one in both if one.predicted is not None and one.tolerance is not None]
 
 
-class Judgement(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "takes"}):
+_FIELDS = {get_args(field.type)[0]: field.name for field in msgspec.structs.fields(Findings)}
+
+Finding = msgspec.Struct
+"""An item of any field of `Findings`, or other `Findings`."""
+
+
+def collect_findings(found: Iterable[Finding], trial: str = "") -> Findings:
+    """Sort findings by their type, and mark measurements as those of `trial`.
+
+    An observation gets the values of the measurements before it that are of no group.
+    """
+    fields: dict[str, Any] = dict.fromkeys(_FIELDS.values(), ())
+    measured: dict[str, object] = {}
+    for one in found:
+        if isinstance(one, Findings):
+            fields = {name: (*items, *getattr(one, name)) for name, items in fields.items()}
+            continue
+        if isinstance(one, Measurement):
+            measured |= {} if one.group else {one.name: one.measured}
+            one = msgspec.structs.replace(one, trial=one.trial or trial)
+        if isinstance(one, Observation):
+            one = Observation(one.template, {**measured, **one.values})
+        fields[_FIELDS[type(one)]] += (one,)
+    return Findings(**fields)
+
+
+def measure(group: str = "", /, **numbers: float | None) -> list[Measurement]:
+    """Measurements without a prediction, by name."""
+    return [Measurement(name, number, group=group) for name, number in numbers.items()]
+
+
+def observe(template: str, /, **values: object) -> Observation:
+    """An observation with these values."""
+    return Observation(template, values)
+
+
+class Judgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     """All that a report says of a run. The texts are those of the `Experiment`."""
 
     experiment: str

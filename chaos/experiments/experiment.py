@@ -5,12 +5,11 @@ recording, so a report can be made again, and a conclusion can be tested without
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import ClassVar
 
-from msgspec.structs import replace
-
-from chaos.checkers.findings import Findings, RuleOutcome, joined
+from chaos.checkers.findings import Finding, Findings, collect_findings
+from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.rules.standard import standard
 from chaos.experiments.trial.context import TrialContext
@@ -18,18 +17,17 @@ from chaos.experiments.trial.plan import TrialPlan
 from chaos.experiments.trial.run_plan import play
 
 Expectation = Callable[[Sequence[Trial]], Findings]
-"""Measures something in all trials, and reports it as rules, figures, tables and words."""
+"""Measures something in all trials, and reports it as outcomes, measurements and tables."""
 
 
-def each_trial(expectation: Callable[[Trial], Findings]) -> Expectation:
-    """Apply an expectation to each trial, and mark its figures with the trial's name."""
+def each_trial(conclude: Callable[[Trial], Iterable[Finding]]) -> Expectation:
+    """An expectation that concludes from each trial, and marks measurements with its name."""
+    return lambda trials: collect_findings(collect_findings(conclude(t), t.name) for t in trials)
 
-    def of_one(trial: Trial) -> Findings:
-        found = expectation(trial)
-        figures = tuple(replace(figure, trial=trial.name) for figure in found.figures)
-        return replace(found, figures=figures)
 
-    return lambda trials: joined([of_one(trial) for trial in trials])
+def all_trials(conclude: Callable[[Sequence[Trial]], Iterable[Finding]]) -> Expectation:
+    """An expectation that concludes from all trials together."""
+    return lambda trials: collect_findings(conclude(trials))
 
 
 class Experiment(ABC):
@@ -97,4 +95,4 @@ class Experiment(ABC):
 
     def conclude(self, recording: Recording) -> Findings:
         """What follows from a recording, beyond the rules that hold for every experiment."""
-        return joined([expectation(recording.trials) for expectation in self.expect])
+        return collect_findings(expectation(recording.trials) for expectation in self.expect)

@@ -1,18 +1,19 @@
 """Builds an experiment from a user's file. The texts of its report are generated from the file."""
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from string import ascii_uppercase
 from typing import ClassVar, Final
 
-from chaos.checkers.findings import Findings, RuleOutcome, Table, joined
+from chaos.checkers.findings import Finding, Findings, Table, collect_findings, observe
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.recording import Outcome, Recording, Trial
 from chaos.checkers.recordings.windows import Window, broken, noticed
 from chaos.checkers.rules import lost_writes
 from chaos.checkers.rules.last_write_wins import lost_updates
 from chaos.checkers.rules.staleness import read_checks, within
-from chaos.checkers.support.messages import listed, stated
+from chaos.checkers.support.messages import listed
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.file_format import ExperimentFile, FaultTable, Quorum
 from chaos.experiments.measurements.availability import TAIL_S, as_the_ring_says
@@ -20,6 +21,7 @@ from chaos.experiments.trial.plan import TrialPlan, crew, in_each
 from chaos.faults.kinds import Scope, kinds_in
 from chaos.faults.links import preferred
 from chaos.faults.schedule import ScheduledFault
+from chaos.report.words import percent
 from chaos.workloads.registers import Registers
 
 _PREDICTABLE_KINDS: Final = frozenset({*kinds_in(Scope.CUT), "kill", "pause"})
@@ -28,6 +30,7 @@ _MEASURES: Final = {
     "stale": "reads are stale",
     "lost": "acknowledged writes are lost",
 }
+_SUBJECTS: Final = {"refused": "request", "stale": "read", "lost": "acknowledged write"}
 
 
 class FromFile(Experiment):
@@ -90,8 +93,10 @@ class FromFile(Experiment):
 
     def conclude(self, recording: Recording) -> Findings:
         [trial] = recording.trials
-        found = [_as_expected(trial, self.file.quorums)]
-        return joined([*found, as_the_ring_says([trial])] if _is_predictable(self.file) else found)
+        found = [*_as_expected(trial, self.file.quorums)]
+        return collect_findings(
+            [*found, as_the_ring_says([trial])] if _is_predictable(self.file) else found
+        )
 
 
 def experiment_of(file: ExperimentFile, *, name: str, path: str, text: str) -> FromFile:
@@ -135,34 +140,24 @@ def _expectation(quorum: Quorum, measure: str) -> str:
     return f"with {quorum.mode.name}, {share} % of {_MEASURES[measure]}"
 
 
-def _as_expected(trial: Trial, quorums: Sequence[Quorum]) -> Findings:
+def _as_expected(trial: Trial, quorums: Sequence[Quorum]) -> Iterator[Finding]:
     window = noticed(trial) or broken(trial)
     assert window is not None
     window = Window(window.from_s, max(window.until_s - TAIL_S, sum(window) / 2))
-    rules, rows, said = list[RuleOutcome](), [], []
+    rows = []
     for quorum, outcomes in zip(quorums, _measured(trial, window, quorums), strict=True):
-        shares = {name: 100 * sum(of) / len(of) for name, of in outcomes.items() if of}
-        cells = {name: f"{shares[name]:.1f} % of {len(outcomes[name])}" for name in shares}
-        rows.append({"mode": quorum.mode.name} | {name: cells.get(name, "") for name in _MEASURES})
-        told = listed([f"{share:.1f} % of {_MEASURES[name]}" for name, share in shares.items()])
-        said += [f"With {quorum.mode.name}, {told}."] if shares else []
-        rules += [
-            stated(
-                _expectation(quorum, name),
-                trial,
-                cells.get(name, ""),
-                holds=least <= shares.get(name, least) <= most,
-                unknown="" if name in shares else "there was none to count",
-            )
-            for name, (least, most) in quorum.expect.ranges().items()
-        ]
-    table = Table.of(
-        "What the faults cost",
-        f"Requests and answered reads from {window.said}, and the acknowledged writes of the whole"
-        " trial.",
-        rows,
-    )
-    return Findings(observed=" ".join(said), rules=tuple(rules), tables=(table,))
+        shares = {name: percent(sum(of), len(of)) for name, of in outcomes.items()}
+        rows.append({"mode": quorum.mode.name} | {n: (shares[n], len(outcomes[n])) for n in shares})
+        if clauses := [f"{{{n}_percent}} of {_MEASURES[n]}" for n in shares if outcomes[n]]:
+            numbers = {f"{name}_percent": share for name, share in shares.items()}
+            yield observe(f"With {{mode}}, {listed(clauses)}.", mode=quorum.mode.name, **numbers)
+        for name, (least, most) in quorum.expect.ranges().items():
+            rule = Rule(_expectation(quorum, name), _SUBJECTS[name], needs_cases=True)
+            count, share = len(outcomes[name]), shares[name]
+            holds = share is None or least <= share <= most
+            yield rule.judge(trial, count, {f"{name}_percent": share}, holds=holds)
+    description = f"Requests and answered reads from {window.said}, and the acknowledged writes"
+    yield Table("What the faults cost", f"{description} of the whole trial.", rows, "{} % of {}")
 
 
 def _measured(

@@ -9,9 +9,10 @@ from math import ceil, floor
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import CapDot, Interval, Table
+from chaos.checkers.findings import CapDot, Interval
 from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
 from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
+from chaos.report.tables import TextTable, format_table
 from chaos.report.words import NOTHING, number
 
 QUIET: Final = "none"
@@ -128,14 +129,14 @@ def _cell(dot: CapDot | None, column: Column) -> str:
     return format_cost(dot, column) + bounds
 
 
-def tables_of(dots: Sequence[CapDot]) -> list[Table]:
+def tables_of(dots: Sequence[CapDot]) -> list[TextTable]:
     """A table for each fault, with the same rows as the chart."""
     shown = under_faults(dots)
     faults = dict.fromkeys(dot.fault for dot in shown)
     return [_table([dot for dot in shown if dot.fault == one], quorums(shown)) for one in faults]
 
 
-def _table(dots: Sequence[CapDot], rows: Sequence[str]) -> Table:
+def _table(dots: Sequence[CapDot], rows: Sequence[str]) -> TextTable:
     by_mode = {dot.mode: dot for dot in dots}
 
     def row(quorum: str) -> dict[str, str]:
@@ -143,7 +144,7 @@ def _table(dots: Sequence[CapDot], rows: Sequence[str]) -> Table:
         cells = {column.name: _cell(own, column) for column in COLUMNS}
         return {"R/W": quorum, **cells, "with lww": _cell(last, COLUMNS[-1])}
 
-    return Table.of(
+    return format_table(
         f"The CAP map: {dots[0].fault}",
         "Lost are acknowledged additions to sets: with siblings, and if the last write wins (lww)."
         f" In brackets is the {CONFIDENCE_PERCENT} % interval, for other keys and requests. A 0"

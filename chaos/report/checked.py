@@ -5,10 +5,11 @@ from typing import Final
 from rich.console import Console
 from rich.text import Text
 
-from chaos.checkers.findings import RuleOutcome, Verdict
 from chaos.checkers.history.judging import LEVELS, Judged, decide
 from chaos.checkers.history.reading import History
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.support.messages import counted
+from chaos.report.sentences import describe_outcome
 from chaos.report.words import clean
 
 _SIGNS: Final = {
@@ -49,6 +50,8 @@ def _size(history: History) -> str:
 def _show_rule(console: Console, outcome: RuleOutcome) -> None:
     sign, _, colour = _SIGNS[outcome.verdict]
     console.print(Text(sign, style=colour).append(f" {outcome.rule}", style="not dim"))
-    for line in Text(clean(outcome.said), style="dim").wrap(console, console.width - 2):
+    for line in Text(clean(describe_outcome(outcome)), style="dim").wrap(
+        console, console.width - 2
+    ):
         line.rstrip()
         console.print(Text("  ").append_text(line))

@@ -11,7 +11,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Breach, Judgement, RuleOutcome, deciding
+from chaos.checkers.findings import Judgement
+from chaos.checkers.outcomes import Breach, RuleOutcome, deciding
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Recording, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.counters import (
@@ -110,7 +111,7 @@ class _Case:
         return Counterexample(
             rule=outcome.rule,
             trial=self.trial.name,
-            said=self.breach.said,
+            said=self.breach.description,
             facts={name: said for name, said in facts.items() if said},
             events=tuple(sorted(self._events())),
         )
@@ -265,7 +266,7 @@ class _Case:
         moments_s = [one.invoked_s for one in anchors]
         if self.breach.at_s is not None:
             moments_s.append(self.breach.at_s)
-            yield Event(self.breach.at_s, "breach", self.breach.said)
+            yield Event(self.breach.at_s, "breach", self.breach.description)
         yield from sorted(
             self._changes(),
             key=lambda event: min((abs(event.at_s - at_s) for at_s in moments_s), default=0),

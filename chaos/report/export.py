@@ -4,14 +4,27 @@ from collections.abc import Iterator
 from xml.etree import ElementTree
 
 import msgspec
+from msgspec.structs import astuple
 
-from chaos.checkers.findings import Availability, Judgement, Measurement, RuleOutcome, Verdict
-from chaos.report.words import banner, clean, number
+from chaos.checkers.findings import Judgement
+from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.report.sentences import describe_comparison, describe_findings, describe_outcome
+from chaos.report.tables import format_table
+from chaos.report.words import banner, clean, label_of, unit_of
 
 
 def summary_of(judgement: Judgement) -> bytes:
-    """The whole judgement as indented JSON."""
-    return msgspec.json.format(msgspec.json.encode(judgement), indent=1) + b"\n"
+    """The whole judgement as indented JSON, with the report's words beside the fields."""
+    summary, found = msgspec.to_builtins(judgement), judgement.findings
+    encoded = summary["findings"]
+    encoded["observed"] = describe_findings(found)
+    for fields, outcome in zip(encoded["rules"], found.rules, strict=True):
+        fields.update(said=describe_outcome(outcome), breached=len(outcome.breaches))
+    for fields, figure in zip(encoded["figures"], found.measurements, strict=True):
+        fields.update(label=label_of(figure), unit=unit_of(figure))
+    for fields, table in zip(encoded["tables"], found.tables, strict=True):
+        *_, fields["columns"], fields["rows"] = format_table(*astuple(table))
+    return msgspec.json.format(msgspec.json.encode(summary), indent=1) + b"\n"
 
 
 def junit_of(judgement: Judgement) -> bytes:
@@ -43,24 +56,13 @@ def junit_of(judgement: Judgement) -> bytes:
 
 def _cases(judgement: Judgement) -> Iterator[RuleOutcome]:
     found = judgement.findings
-    said = f"{banner(judgement.verdict, found.rules)} {found.observed}"
-    yield RuleOutcome(rule="verdict", verdict=judgement.verdict, said=said)
+    said = f"{banner(judgement.verdict, found.rules)} {describe_findings(found)}"
+    yield RuleOutcome(rule="verdict", verdict=judgement.verdict, remark=said)
     yield from found.rules
-    for figure in found.figures:
-        if figure.tolerance is not None and figure.predicted is not None:
-            yield _compared(figure.label, figure, figure.unit)
-    for one in found.availability:
-        if one.predicted is not None:
-            yield _compared(f"availability of {one.mode}, side {one.side}, {one.action}s", one, "%")
-
-
-def _compared(name: str, one: Measurement | Availability, unit: str) -> RuleOutcome:
-    said = (
-        f"measured {number(one.measured, unit)}, predicted {number(one.predicted, unit)},"
-        f" may differ by {number(one.tolerance)}"
-    )
-    verdict = Verdict.PASS if one.holds else Verdict.FAIL
-    return RuleOutcome(rule=name, trial=one.trial, verdict=verdict, said=said)
+    for one in found.comparisons:
+        name, said = describe_comparison(one)
+        verdict = Verdict.PASS if one.holds else Verdict.FAIL
+        yield RuleOutcome(rule=name, trial=one.trial, verdict=verdict, remark=said)
 
 
 def _is_skipped(case: RuleOutcome, judgement: Judgement) -> bool:
@@ -76,11 +78,12 @@ def _add(suite: ElementTree.Element, case: RuleOutcome, judgement: Judgement) ->
     element = ElementTree.SubElement(
         suite, "testcase", classname=clean(place), name=clean(case.rule)
     )
+    message = clean(describe_outcome(case))
     if _is_skipped(case, judgement):
-        ElementTree.SubElement(element, "skipped", message=clean(case.said))
+        ElementTree.SubElement(element, "skipped", message=message)
     elif case.verdict is Verdict.FAIL:
-        ElementTree.SubElement(element, "failure", message=clean(case.said))
+        ElementTree.SubElement(element, "failure", message=message)
     elif case.verdict is Verdict.INVALID:
-        ElementTree.SubElement(element, "error", message=clean(case.said))
+        ElementTree.SubElement(element, "error", message=message)
     else:
-        ElementTree.SubElement(element, "system-out").text = clean(case.said)
+        ElementTree.SubElement(element, "system-out").text = message

@@ -4,15 +4,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome, Verdict, overall
+from chaos.checkers.outcomes import RuleOutcome, Verdict, overall
 from chaos.checkers.support.messages import counted
+from chaos.report.sentences import describe_outcome
 
 _ORDER: Final = (Verdict.FAIL, Verdict.INVALID, Verdict.PASS)
 _PAST: Final = {Verdict.INVALID: "Undecided", Verdict.FAIL: "Broken", Verdict.PASS: "Held"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rule:
+class RuleSummary:
     """A rule with its `outcomes`, the worst first; `verdict` and `said` are of that one."""
 
     name: str
@@ -21,23 +22,23 @@ class Rule:
     outcomes: tuple[RuleOutcome, ...]
 
 
-def rules_of(outcomes: Sequence[RuleOutcome]) -> tuple[Rule, ...]:
+def rules_of(outcomes: Sequence[RuleOutcome]) -> tuple[RuleSummary, ...]:
     """Each rule once, the worst first."""
     names = dict.fromkeys(outcome.rule for outcome in outcomes)
     grouped = [_rule(name, [one for one in outcomes if one.rule == name]) for name in names]
     return tuple(sorted(grouped, key=lambda rule: _ORDER.index(rule.verdict)))
 
 
-def _rule(name: str, outcomes: Sequence[RuleOutcome]) -> Rule:
+def _rule(name: str, outcomes: Sequence[RuleOutcome]) -> RuleSummary:
     worst_first = sorted(outcomes, key=lambda outcome: _ORDER.index(outcome.verdict))
-    said = worst_first[0].said
+    said = describe_outcome(worst_first[0])
     if len(outcomes) > 1:
         like_it = [one for one in outcomes if one.verdict is worst_first[0].verdict]
         first = worst_first[0]
         count = "all" if len(like_it) == len(outcomes) else f"{len(like_it)} of"
         where = f"In trial “{first.trial}”: " if first.trial else ""
         said = f"{_PAST[first.verdict]} in {count} {counted(len(outcomes), 'trial')}. {where}{said}"
-    return Rule(
+    return RuleSummary(
         name=name,
         verdict=overall(outcome.verdict for outcome in outcomes),
         said=said,

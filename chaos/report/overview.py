@@ -4,7 +4,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from chaos.checkers.findings import Judgement, deciding, overall
+from chaos.checkers.findings import Judgement
+from chaos.checkers.outcomes import deciding, overall
 from chaos.report.build import PAGE, write
 from chaos.report.page import environment
 from chaos.report.words import banner

@@ -6,18 +6,31 @@ from importlib.resources import files
 
 import jinja2
 from markupsafe import Markup
+from msgspec.structs import astuple
 
-from chaos.checkers.findings import Judgement, Measurement, RuleOutcome, Verdict
+from chaos.checkers.findings import Judgement, Measurement
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.support.messages import counted
 from chaos.faults.links import PAST, CutKind
 from chaos.report.counterexample import counterexamples
 from chaos.report.gallery import Gallery
 from chaos.report.grouping import rules_of
+from chaos.report.sentences import describe_findings, describe_outcome
 from chaos.report.style import Chart
 from chaos.report.svg import svg_of
+from chaos.report.tables import format_table
 from chaos.report.times import load_of
-from chaos.report.words import SIGNS, SIMULATED_RUN_NOTE, apart, banner, clean, number
+from chaos.report.words import (
+    SIGNS,
+    SIMULATED_RUN_NOTE,
+    apart,
+    banner,
+    clean,
+    label_of,
+    number,
+    unit_of,
+)
 
 _OPEN_TRIALS_MAX = 3
 _PROBLEMS_MAX = 20
@@ -60,11 +73,11 @@ def page_of(recording: Recording, judgement: Judgement, gallery: Gallery) -> str
         .get_template("page.html.j2")
         .render(
             judgement=judgement,
-            found=found,
+            tables=[format_table(*astuple(table)) for table in found.tables],
             meaning=banner(judgement.verdict, found.rules),
             counterexamples=counterexamples(recording, judgement),
             rules=rules_of(found.rules),
-            figures=[one for one in found.figures if _is_of_run(one, recording)],
+            figures=[one for one in found.measurements if _is_of_run(one, recording)],
             facts=_facts(recording, judgement),
             n=max((m.n for trial in recording.trials for m in trial.head.modes), default=3),
             simulated=SIMULATED_RUN_NOTE if judgement.simulated else "",
@@ -85,7 +98,8 @@ def environment() -> jinja2.Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    made.filters.update(number=number, apart=apart)
+    made.filters.update(number=number, apart=apart, label=label_of, unit=unit_of)
+    made.filters.update(sentence=describe_outcome, observed=describe_findings)
     made.globals.update(
         css=Markup(files("chaos.report").joinpath("page.css").read_text()), sign=SIGNS
     )
@@ -134,7 +148,7 @@ def _sections(recording: Recording, judgement: Judgement, gallery: Gallery) -> I
             rules=tuple(one for rule in rules_of(outcomes) for one in rule.outcomes),
             figures=tuple(
                 one
-                for one in judgement.findings.figures
+                for one in judgement.findings.measurements
                 if one.trial == trial.name and not _is_of_run(one, recording)
             ),
             pictures=_pictures(gallery.by_trial.get(trial.name, ()), gallery),

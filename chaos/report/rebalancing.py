@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 from matplotlib.ticker import PercentFormatter
 
-from chaos.checkers.findings import Table
 from chaos.report.style import FAIL, INK, OK, Chart, KeyLine, beside, panel, rules, sheet
+from chaos.report.tables import TextTable, format_table
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.dealing import MemberLoad, assign_partitions
@@ -70,7 +70,7 @@ def _percent_new(before: Sequence[Replicas], after: Sequence[Replicas]) -> float
 
 
 @rules()
-def rebalancing() -> tuple[Chart, list[Table]]:
+def rebalancing() -> tuple[Chart, list[TextTable]]:
     """The picture for all `SIZES`, and a table for each change."""
     found = [moved(size) for size in SIZES]
     figure, tables = sheet(3.7), []
@@ -84,10 +84,10 @@ def rebalancing() -> tuple[Chart, list[Table]]:
         axes.yaxis.set_major_formatter(PercentFormatter())
         axes.grid(axis="y")
         rows = (
-            (str(size), *(f"{share:.1f} %" for share in one))
+            {"nodes": size}
+            | {curve[0]: f"{n:.1f} %" for curve, n in zip(_CURVES, one, strict=True)}
             for size, one in zip(SIZES, shares, strict=True)
         )
-        columns = ("nodes", *(name for name, _, _ in _CURVES))
-        tables.append(Table(title=title, said="", columns=columns, rows=tuple(rows)))
+        tables.append(format_table(title, "", rows))
     beside(axes, [KeyLine(*curve) for curve in _CURVES])
     return Chart(name="ring", heading="Modulo against the ring", said="", figure=figure), tables

@@ -15,8 +15,8 @@ from matplotlib.axes import Axes
 from matplotlib.colors import LinearSegmentedColormap
 from matplotlib.figure import Figure
 
-from chaos.checkers.findings import Table
 from chaos.checkers.recordings.recording import Outcome
+from chaos.report.tables import TextTable
 from chaos.report.words import clean
 
 INK = "#1f2933"
@@ -144,7 +144,7 @@ class Chart:
     said: str
     figure: Figure
     tips: Tips = field(default_factory=Tips)
-    data: Table | None = None
+    data: TextTable | None = None
 
 
 class KeyLine(NamedTuple):

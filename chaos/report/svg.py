@@ -10,7 +10,7 @@ from typing import Final
 
 from matplotlib.transforms import Bbox
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.report.style import INK, THEMED, WIDTH_IN, Chart, rules
 from chaos.report.words import SIMULATED_RUN_NOTE
 

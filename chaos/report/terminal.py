@@ -10,13 +10,15 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from chaos.checkers.findings import Availability, Judgement, Measurement, Verdict
+from chaos.checkers.findings import Availability, Judgement, Measurement
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.report.cap_table import tables_of
 from chaos.report.counterexample import counterexamples
 from chaos.report.grouping import rules_of
+from chaos.report.sentences import describe_findings
 from chaos.report.times import answered_by_bin, bins_of, fault_spans, load_of, modes_of, until_s
-from chaos.report.words import NOTHING, SIGNS, apart, banner, clean, number
+from chaos.report.words import NOTHING, SIGNS, apart, banner, clean, label_of, number, unit_of
 
 _COLOURS: Final[dict[Verdict, str]] = {
     Verdict.PASS: "green",
@@ -75,7 +77,7 @@ def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType
         "hypothesis": judgement.hypothesis,
         "faults": judgement.faults,
         "predicted": judgement.predicted,
-        "observed": found.observed,
+        "observed": describe_findings(found),
     }
     yield _facts(story)
     for one in counterexamples(recording, judgement)[:1]:
@@ -83,7 +85,7 @@ def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType
         yield _facts({"rule": one.rule, "breach": one.said, **one.facts})
     yield _heading("Rules")
     yield _rules(judgement)
-    figures = [figure for figure in found.figures if figure.measured is not None]
+    figures = [figure for figure in found.measurements if figure.measured is not None]
     if figures:
         yield _heading("Figures")
         yield _figures(figures, several=len(recording.trials) > 1)
@@ -106,7 +108,7 @@ def _cap_map(judgement: Judgement) -> Iterator[RenderableType]:
         for row in found.rows:
             table.add_row(*map(Text, row))
         yield table
-        yield Text(found.said, style="dim")
+        yield Text(found.description, style="dim")
 
 
 def _heading(text: str) -> RenderableType:
@@ -147,12 +149,12 @@ def _figures(figures: Sequence[Measurement], *, several: bool) -> Table:
     for title in ("measured", "predicted", "difference"):
         table.add_column(title, justify="right", no_wrap=True)
     for figure in figures:
-        name = f"{figure.label} ({figure.trial})" if figure.trial and several else figure.label
+        name = label_of(figure) + f" ({figure.trial})" * bool(figure.trial and several)
         table.add_row(
             _held(figure),
             Text(clean(name)),
-            number(figure.measured, figure.unit),
-            number(figure.predicted, figure.unit),
+            number(figure.measured, unit_of(figure)),
+            number(figure.predicted, unit_of(figure)),
             apart(figure),
         )
     return table

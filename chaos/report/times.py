@@ -111,9 +111,11 @@ def of_side(operations: Iterable[Operation], side: str) -> tuple[Operation, ...]
     return tuple(one for one in operations if not side or one.side == side)
 
 
-def answered_percent(operations: Iterable[Operation], span: Window | During) -> float | None:
-    """The percentage of the requests sent in a span that were answered; None if none was sent."""
-    answered = [one.is_answered for one in operations if span.holds(one.invoked_s)]
+def percent_ok(
+    operations: Iterable[Operation], span: Window | During | None = None
+) -> float | None:
+    """The percentage that were answered, of those sent in a span; None if there are none."""
+    answered = [one.is_answered for one in operations if not span or span.holds(one.invoked_s)]
     return percent(sum(answered), len(answered))
 
 

@@ -4,11 +4,13 @@ from collections.abc import Iterable
 from math import isfinite
 from typing import Final
 
-from chaos.checkers.findings import Measurement, RuleOutcome, Verdict, deciding
-from chaos.checkers.support.messages import counted as counted
-from chaos.checkers.support.messages import listed as listed
+from chaos.checkers.findings import Measurement
+from chaos.checkers.outcomes import RuleOutcome, Verdict, deciding
+from chaos.checkers.support.messages import listed
 
 NOTHING = "-"
+
+_UNITS: Final = {"percent": "%", "s": "s", "ms": "ms", "hz": "/s", "kb": "kB"}
 
 SIMULATED_RUN_NOTE: Final = (
     "Simulated: the nodes' real code, with simulated time, network and disks"
@@ -64,3 +66,20 @@ def apart(figure: Measurement) -> str:
         return NOTHING
     difference = figure.measured - figure.predicted
     return f"{'+' if difference > 0 else ''}{number(difference)}"
+
+
+def split_unit(name: str) -> tuple[str, str]:
+    """The words and the unit of a name: `("reads answered", "%")` of `reads_answered_percent`."""
+    words, _, last = name.rpartition("_")
+    words, unit = (words, _UNITS[last]) if words and last in _UNITS else (name, "")
+    return words.replace("_", " "), unit
+
+
+def label_of(figure: Measurement) -> str:
+    """What a measurement is called in a report."""
+    return ", ".join(filter(None, [split_unit(figure.name)[0], figure.group]))
+
+
+def unit_of(figure: Measurement) -> str:
+    """What is shown after a measurement's number."""
+    return split_unit(figure.name)[1]

@@ -5,22 +5,21 @@ which rules the store must keep; `LEVELS` names the usual choices.
 """
 
 import enum
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import RuleOutcome, Verdict, overall
 from chaos.checkers.history.orders import Orders, search
 from chaos.checkers.history.phantom_values import inventions
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.reads import SETTLED_S, Reads
 from chaos.checkers.history.session_guarantees import Pasts
-from chaos.checkers.recordings.recording import Trial, TrialHead
+from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, overall
 from chaos.checkers.rules.sessions import Guarantee
-from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.checkers.support.messages import counted
 from chaos.checkers.support.missed_writes import is_read
 
 
-class Rule(enum.StrEnum):
+class HistoryRule(enum.StrEnum):
     """The rules, in the order of the output."""
 
     WRITTEN = "reads show only what was written"
@@ -30,17 +29,22 @@ class Rule(enum.StrEnum):
     FRESH = "reads miss no write that was acknowledged before"
     ORDERED = "every key is linearizable"
 
+    def for_subject(self, subject: str = "") -> Rule:
+        """This rule for cases of a `subject`. A breach counts even if something else is unknown."""
+        return Rule(self, subject, is_safety=True)
 
-LEVELS: Final[Mapping[str, frozenset[Rule]]] = {
-    "eventual": frozenset({Rule.WRITTEN, Rule.KEPT}),
-    "sessions": frozenset({Rule.WRITTEN, Rule.KEPT, Rule.OWN, Rule.ONWARD}),
-    "regular": frozenset({Rule.WRITTEN, Rule.FRESH}),
-    "linearizable": frozenset({Rule.ORDERED}),
+
+LEVELS: Final[Mapping[str, frozenset[HistoryRule]]] = {
+    "eventual": frozenset({HistoryRule.WRITTEN, HistoryRule.KEPT}),
+    "sessions": frozenset(
+        {HistoryRule.WRITTEN, HistoryRule.KEPT, HistoryRule.OWN, HistoryRule.ONWARD}
+    ),
+    "regular": frozenset({HistoryRule.WRITTEN, HistoryRule.FRESH}),
+    "linearizable": frozenset({HistoryRule.ORDERED}),
 }
 """The rules that decide, by what a store promises. What follows from others is left out: where no
 read misses an acknowledged write, none is lost."""
 
-_NO_TRIAL: Final = Trial(head=TrialHead(name="", title="", duration_s=0.0, nodes=(), modes=()))
 
 _BLIND: Final = (
     'reads show "values", and no write says in "saw" which of them it replaced ([]: none), so what'
@@ -61,18 +65,12 @@ def judge(history: History) -> Judged:
     """Check every rule."""
     count = sum(map(is_read, history.operations))
     if not count:
-        return Judged(tuple(_outcome(rule, unknown=["no read was answered"]) for rule in Rule))
+        return Judged(_undecided(HistoryRule, "no read was answered"))
     invented = [*inventions(history)]
-    written = _outcome(
-        Rule.WRITTEN,
-        kept=f"{counted(count, 'read')} showed nothing else",
-        broken=f"of {counted(count, 'read')} show something else",
-        breaches=invented,
-    )
+    written = HistoryRule.WRITTEN.for_subject("read").judge(None, count, breaches=invented)
     if history.keeps_siblings and not history.contexts:
-        blind = (Rule.KEPT, Rule.OWN, Rule.ONWARD, Rule.FRESH)
-        unknown = (_outcome(rule, unknown=[_BLIND]) for rule in blind)
-        return Judged((written, *unknown, _order(search(history, invented))))
+        blind = (HistoryRule.KEPT, HistoryRule.OWN, HistoryRule.ONWARD, HistoryRule.FRESH)
+        return Judged((written, *_undecided(blind, _BLIND), _order(search(history, invented))))
     reads, pasts = Reads(history), Pasts(history)
     suspects = [*invented, *reads.stale, *pasts.broken[Guarantee.MONOTONIC_READS]]
     order = _order(search(history, suspects))
@@ -87,28 +85,6 @@ def decide(judged: Judged, level: str) -> Verdict:
     return overall(one.verdict for one in judged.rules if one.rule in LEVELS[level])
 
 
-# ---- each rule in words
-
-
-def _outcome(
-    rule: Rule,
-    *,
-    kept: str = "",
-    broken: str = "",
-    breaches: Sequence[Breach] = (),
-    unknown: Sequence[str] = (),
-) -> RuleOutcome:
-    """A breach counts even if something else is unknown."""
-    return ruled(
-        rule,
-        _NO_TRIAL,
-        kept=kept,
-        broken=broken,
-        breaches=breaches,
-        unknown=() if breaches else unknown,
-    )
-
-
 def _left_out(reads: Reads) -> str:
     if not reads.unclear:
         return ""
@@ -118,65 +94,37 @@ def _left_out(reads: Reads) -> str:
     )
 
 
+def _undecided(rules: Iterable[HistoryRule], reason: str) -> tuple[RuleOutcome, ...]:
+    return tuple(rule.for_subject().judge(None, unknown=reason) for rule in rules)
+
+
 def _losses(reads: Reads) -> RuleOutcome:
-    writes = counted(reads.looked_for, "acknowledged write")
-    unknown = []
+    unknown = "" if reads.looked_for else _NOT_READ
     if reads.unsettled:
-        unknown.append(
-            f"{len(reads.unsettled)} of {writes} are missing from the last read of their key, but"
-            f" may have been on their way: read every key once more, {SETTLED_S:g} s after the last"
-            " write or later"
+        unknown = (
+            f"the last read of a key missed {counted(len(reads.unsettled), 'write')} that may have"
+            f" been on the way: read every key once more, {SETTLED_S:g} s after the last write or"
+            " later"
         )
-    elif not reads.looked_for:
-        unknown.append(_NOT_READ)
-    return _outcome(
-        Rule.KEPT,
-        kept=f"{writes} looked for: the last read of each key shows them, or what may have replaced"
-        " them",
-        broken=f"of {writes} are lost",
-        breaches=reads.lost,
-        unknown=unknown,
-    )
+    rule = HistoryRule.KEPT.for_subject("acknowledged write")
+    return rule.judge(None, reads.looked_for, breaches=reads.lost, unknown=unknown)
 
 
 def _sessions(pasts: Pasts) -> Iterator[RuleOutcome]:
-    for rule, guarantee, past in (
-        (Rule.OWN, Guarantee.READ_YOUR_WRITES, "written"),
-        (Rule.ONWARD, Guarantee.MONOTONIC_READS, "seen"),
-    ):
-        count = pasts.reads[guarantee]
-        yield _outcome(
-            rule,
-            kept=f"{counted(count, 'read')} showed what their clients had {past} before, or what"
-            " may have replaced it",
-            broken=f"of {counted(count, 'read')} missed what their clients had {past} before",
-            breaches=pasts.broken[guarantee],
-            unknown=[]
-            if count
-            else [f"no read that counts was of a key of which its client had {past} a value"],
-        )
+    for guarantee, past in zip(Guarantee, ("written", "seen"), strict=True):
+        rule, count = HistoryRule(guarantee).for_subject("read"), pasts.reads[guarantee]
+        unknown = "" if count else f"no client read a key of which it had {past} a value"
+        yield rule.judge(None, count, breaches=pasts.broken[guarantee], unknown=unknown)
 
 
 def _staleness(reads: Reads) -> RuleOutcome:
-    looked_at = f"{counted(reads.after_writes, 'read')} that followed an acknowledged write"
-    return _outcome(
-        Rule.FRESH,
-        kept=f"{looked_at} showed it, or what may have replaced it",
-        broken=f"of {looked_at} were stale, by up to {counted(reads.versions_max, 'write')} and"
-        f" {reads.behind_s_max:.3f} s",
-        breaches=reads.stale,
-        unknown=[] if reads.after_writes else [_NOT_READ],
-    )
+    rule, count = HistoryRule.FRESH.for_subject("read"), reads.after_writes
+    depths = {"most_writes_missed": reads.versions_max, "oldest_s": reads.behind_s_max}
+    numbers, unknown = depths if reads.stale else {}, "" if count else _NOT_READ
+    return rule.judge(None, count, numbers, breaches=reads.stale, unknown=unknown)
 
 
 def _order(orders: Orders) -> RuleOutcome:
-    keys = counted(orders.keys, "key")
-    return _outcome(
-        Rule.ORDERED,
-        kept=f"{keys}: operations on each have an order that explains what was read",
-        broken=f"of {keys} without an order that explains what was read",
-        breaches=orders.refuted,
-        unknown=[f"{len(orders.undecided)} of {keys} not decided: the search was given up"]
-        if orders.undecided
-        else [],
-    )
+    rule, given_up = HistoryRule.ORDERED.for_subject("key"), len(orders.undecided)
+    unknown = f"the search was given up for {counted(given_up, 'key')}" if given_up else ""
+    return rule.judge(None, orders.keys, breaches=orders.refuted, unknown=unknown)

@@ -6,7 +6,8 @@ from typing import NamedTuple
 
 from chaos.checkers.history.reading import History
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
-from chaos.checkers.support.missed_writes import by_object, is_read
+from chaos.checkers.support.missed_writes import is_read
+from chaos.checkers.support.objects import by_object
 
 
 class Key(NamedTuple):

@@ -11,9 +11,9 @@ from typing import Final
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.wording import quoted
 from chaos.checkers.linearizability.history_check import NotLinearizable, Result, Unknown, check
+from chaos.checkers.outcomes import Breach
 from chaos.checkers.recordings.recording import Action, Operation
-from chaos.checkers.support.messages import Breach
-from chaos.checkers.support.missed_writes import by_object
+from chaos.checkers.support.objects import by_object
 
 GIVEN_UP_MAX: Final = 10
 """After so many searches that found nothing in their time, 3 s each, no more are begun."""
@@ -50,7 +50,7 @@ def search(history: History, suspects: Iterable[Breach]) -> Orders:
 
 def _breach(history: History, key: str, result: NotLinearizable) -> Breach:
     places = ", ".join(map(history.place, sorted(result.operations)))
-    return Breach(f"{quoted(key)}: {result.said} ({places})", result.operations)
+    return Breach(f"{quoted(key)}: {result.description} ({places})", result.operations)
 
 
 def _on_these_values(

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.wording import quoted, shown_in
+from chaos.checkers.outcomes import Breach
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
-from chaos.checkers.support.messages import Breach
 from chaos.checkers.support.missed_writes import is_read
 
 

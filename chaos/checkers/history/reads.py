@@ -5,8 +5,8 @@ from typing import Final
 from chaos.checkers.history.keys import Key, keys
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.wording import quoted, shown_in, written_in
+from chaos.checkers.outcomes import Breach
 from chaos.checkers.rules.staleness import ReadCheck, read_checks
-from chaos.checkers.support.messages import Breach
 from chaos.checkers.support.missed_writes import acknowledged
 
 SETTLED_S: Final = 1.0

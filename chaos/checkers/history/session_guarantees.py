@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from chaos.checkers.history.keys import keys
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.wording import quoted, shown_in, written_in
+from chaos.checkers.outcomes import Breach
 from chaos.checkers.recordings.recording import Operation, Outcome
 from chaos.checkers.rules.sessions import Guarantee, Violation, sessions
-from chaos.checkers.support.messages import Breach
 
 
 class Pasts:

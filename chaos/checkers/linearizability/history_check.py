@@ -42,12 +42,12 @@ class NotLinearizable:
     Attributes:
         operations: their indexes, by invocation. Without any one read or value they have an order.
         longest: the indexes of the most of them that can be ordered, in that order.
-        said: why there is no order, step by step.
+        description: why there is no order, step by step.
     """
 
     operations: tuple[int, ...]
     longest: tuple[int, ...]
-    said: str
+    description: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,7 +76,7 @@ def check(
     return NotLinearizable(
         operations=indexes(few),
         longest=() if found is None else indexes(found.order),
-        said=explained(few, at_first),
+        description=explained(few, at_first),
     )
 
 

@@ -50,3 +50,8 @@ def quiet(trial: Trial) -> Window:
     """Before the first fault; all of a trial without any."""
     begun_s = (fault.began.from_s for fault in trial.head.faults)
     return Window(0.0, min(begun_s, default=trial.head.duration_s))
+
+
+def sent_in(trial: Trial, window: Window | None) -> list[Operation]:
+    """The operations that were sent in a window; none if the trial has no such window."""
+    return list(window.of(trial)) if window else []

@@ -1,4 +1,4 @@
-"""Checks that the Redis commands on each key are linearizable (`model/commands.py`).
+"""Checks that the Redis commands on each key are linearizable (`recordings/commands.py`).
 
 Each key stores an integer. This module is the sequential model for `order_search.py`, which places
 the commands in an order, one by one. The shortcuts for registers are not valid for commands that
@@ -21,15 +21,15 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import RuleOutcome
 from chaos.checkers.linearizability.history_check import STEPS_MAX, Unknown
 from chaos.checkers.linearizability.order_search import Move, OrderSearch
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.commands import INCREMENTS, STRIDE, VERBS, Verb
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.support.messages import Breach, at, counted, ruled
+from chaos.checkers.support.messages import at
 from chaos.checkers.support.objects import Place, by_object
 
-RULE: Final = "the Redis commands on each key are linearizable"
+RULE: Final = Rule("the Redis commands on each key are linearizable", "key", is_safety=True)
 
 _NOTHING: Final = 0
 _NO_NUMBER: Final = -1
@@ -42,7 +42,7 @@ class Unexplained(NamedTuple):
     held: int
 
     @property
-    def said(self) -> str:
+    def description(self) -> str:
         one = self.operation
         return (
             f"{one.note} of {at(one.place)} through {one.node} at {one.invoked_s:.3f} s answered"
@@ -56,24 +56,18 @@ def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
     keys = histories(trial, modes or [mode.name for mode in trial.head.modes if mode.linearizable])
     results = {place: search(own) for place, own in keys.items()}
     sent = [one for own in keys.values() for one in own]
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=f"one order explains {counted(sum(one.is_answered for one in sent), 'answer')} on"
-        f" {counted(len(keys), 'key')}, beside"
-        f" {counted(sum(one.outcome is Outcome.INFO for one in sent), 'unknown outcome')}",
-        breaches=[
-            Breach(one.said, place=place, at_s=one.operation.invoked_s)
-            for place, one in results.items()
-            if isinstance(one, Unexplained)
-        ],
-        unknown=[
-            f"the search for {at(place)} was given up"
-            for place, one in results.items()
-            if isinstance(one, Unknown)
-        ],
-    )
+    numbers = {
+        "answers": sum(one.is_answered for one in sent),
+        "unknown_outcomes": sum(one.outcome is Outcome.INFO for one in sent),
+    }
+    breaches = [
+        Breach(one.description, place=place, at_s=one.operation.invoked_s)
+        for place, one in results.items()
+        if isinstance(one, Unexplained)
+    ]
+    given_up = [place for place, one in results.items() if isinstance(one, Unknown)]
+    unknown = [f"the search for {at(place)} was given up" for place in given_up]
+    return RULE.judge(trial, len(keys), numbers, breaches=breaches, unknown=unknown)
 
 
 def histories(trial: Trial, modes: Sequence[str]) -> dict[Place, list[Operation]]:

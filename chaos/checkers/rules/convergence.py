@@ -7,12 +7,12 @@ end no hint is left, and only the primaries of a key hold it.
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, ReplicaState, Trial
-from chaos.checkers.support.messages import Breach, at, counted, ruled
+from chaos.checkers.support.messages import at, counted
 from chaos.checkers.support.objects import Ending, Place, ending, placements, states_by_place
 
-RULE: Final = "replicas converge once the load has stopped"
+RULE: Final = Rule("replicas converge once the load has stopped", "key")
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -27,16 +27,12 @@ def check(trial: Trial) -> RuleOutcome:
     breaches = [*_too_late(trial)]
     for place, end in endings.items():
         breaches += _apart(place, end, states.get(place, ()))
-    after_s = trial.head.converged_after_s
-    return ruled(
-        RULE,
-        trial,
-        kept=f"all replicas of {counted(len(endings), 'key')} were equal and no hint was left"
-        f" {after_s or 0:.1f} s after faults and load had ended; the limit is"
-        f" {trial.head.convergence_s_max:g} s",
-        breaches=breaches,
-        unknown=[*_unknown(trial, endings.values())],
-    )
+    numbers = {
+        "equal_after_s": trial.head.converged_after_s,
+        "limit_s": trial.head.convergence_s_max,
+    }
+    unknown = _unknown(trial, endings.values())
+    return RULE.judge(trial, len(endings), numbers, breaches=breaches, unknown=unknown)
 
 
 def _unknown(trial: Trial, endings: Iterable[Ending]) -> Iterator[str]:
@@ -54,10 +50,8 @@ def _unknown(trial: Trial, endings: Iterable[Ending]) -> Iterator[str]:
 
 def _too_late(trial: Trial) -> Iterator[Breach]:
     after_s, most_s = trial.head.converged_after_s, trial.head.convergence_s_max
-    if after_s is None:
-        yield Breach(f"the lab never found all replicas equal; the limit is {most_s:g} s")
-    elif after_s > most_s:
-        yield Breach(f"convergence took {after_s:.1f} s; the limit is {most_s:g} s")
+    if after_s is None or after_s > most_s:
+        yield Breach("the lab did not find all replicas equal in time", kind="late")
 
 
 def _apart(place: Place, end: Ending, states: Sequence[ReplicaState]) -> Iterator[Breach]:
@@ -66,14 +60,15 @@ def _apart(place: Place, end: Ending, states: Sequence[ReplicaState]) -> Iterato
         digests = [state.digest for state in primaries]
         odd = min(primaries, key=lambda s: (digests.count(s.digest), bool(s.digest)), default=None)
         node = odd.node if odd else ""
-        yield Breach(f"{at(place)} differs between {node} and its other primaries", (), place, node)
+        said = f"{at(place)} differs between {node} and its other primaries"
+        yield Breach(said, (), place, node, kind="differs")
     for state in states:
         if state.hinted_for:
             said = f"{state.node} keeps a hint of {at(place)} for {state.hinted_for[0]}"
-            yield Breach(said, (), place, state.node)
+            yield Breach(said, (), place, state.node, kind="hint")
         if not state.primary and state.digest is not None:
             said = f"{state.node} is no primary of {at(place)} and holds it"
-            yield Breach(said, (), place, state.node)
+            yield Breach(said, (), place, state.node, kind="stray")
 
 
 def _reads_meanwhile(trial: Trial) -> list[Operation]:

@@ -5,13 +5,15 @@ A node that does not answer, or has lost a disk, counts as having the key, so do
 
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Copies, Trial
-from chaos.checkers.support.messages import Breach, at, counted, listed, ruled, told
+from chaos.checkers.support.messages import at, listed, told
 from chaos.checkers.support.missed_writes import acknowledged
 
-ON_W_NODES: Final = "an acknowledged write is on W nodes"
-KEPT_IN_MOVE: Final = "no key is on fewer nodes during a move than before"
+ON_W_NODES: Final = Rule("an acknowledged write is on W nodes", "sampled write", is_safety=True)
+KEPT_IN_MOVE: Final = Rule(
+    "no key is on fewer nodes during a move than before", "key", is_safety=True
+)
 
 
 def on_w_nodes(trial: Trial) -> RuleOutcome:
@@ -19,19 +21,13 @@ def on_w_nodes(trial: Trial) -> RuleOutcome:
     modes = {mode.name: mode for mode in trial.head.modes}
     writes = {write.place: write for write in acknowledged(trial.operations)}
     first = {one.place: one for one in reversed(trial.copies)}
-    return ruled(
-        ON_W_NODES,
-        trial,
-        is_safety=True,
-        kept=f"{counted(len(first), 'write')} sampled, each on at least W nodes",
-        broken=f"of {counted(len(first), 'sampled write')} on too few nodes",
-        breaches=[
-            Breach(f"{told(write)} was acknowledged with W={w}, but {_found(one)}", (write.index,))
-            for one in sorted(first.values(), key=lambda one: one.from_s)
-            for write in [writes[one.place]]
-            if _most(one, trial) < (w := modes[write.mode].w)
-        ],
-    )
+    breaches = [
+        Breach(f"{told(write)} was acknowledged with W={w}, but {_found(one)}", (write.index,))
+        for one in sorted(first.values(), key=lambda one: one.from_s)
+        for write in [writes[one.place]]
+        if _most(one, trial) < (w := modes[write.mode].w)
+    ]
+    return ON_W_NODES.judge(trial, len(first), breaches=breaches)
 
 
 def kept_in_move(trial: Trial) -> RuleOutcome:
@@ -44,15 +40,8 @@ def kept_in_move(trial: Trial) -> RuleOutcome:
         if _most(one, trial) < len(holders := before[one.place].holders):
             said = f"{at(one.place)} was on {listed(holders)} before the move, but {_found(one)}"
             breaches.setdefault(one.place, Breach(said, place=one.place, at_s=one.from_s))
-    keys = counted(len({one.place for one in later}), "sampled key")
-    return ruled(
-        KEPT_IN_MOVE,
-        trial,
-        is_safety=True,
-        kept=f"{keys} had as many copies as before, in {counted(len(later), 'count')}",
-        broken=f"of {keys} lost copies",
-        breaches=[*breaches.values()],
-    )
+    keys = len({one.place for one in later})
+    return KEPT_IN_MOVE.judge(trial, keys, {"counts": len(later)}, breaches=breaches.values())
 
 
 def _most(copies: Copies, trial: Trial) -> int:

@@ -6,12 +6,11 @@ FoundationDB and Antithesis assert "sometimes" beside "always" for the same reas
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.counters import MENDED, READ_REPAIRS, rise
-from chaos.checkers.support.messages import listed
 
-RULE: Final = "the run reached the situations that it tests"
+RULE: Final = Rule("the run reached the situations that it tests", "trial")
 
 SIBLINGS: Final = "siblings"
 HINT: Final = "a hint"
@@ -29,9 +28,6 @@ _MET: Final[Mapping[str, Callable[[Trial], bool]]] = {
 
 def check(trials: Sequence[Trial], meets: Collection[str]) -> RuleOutcome:
     """Look for each situation in `meets` in all trials together."""
-    missed = [what for what in meets if not any(map(_MET[what], trials))]
-    return RuleOutcome(
-        rule=RULE,
-        verdict=Verdict.INVALID if missed else Verdict.PASS,
-        said=f"missing: {listed(missed)}" if missed else f"it had {listed(list(meets))}",
-    )
+    numbers = {f"trials with {what}": sum(map(_MET[what], trials)) for what in meets}
+    unknown = [f"there were no {name}" for name, count in numbers.items() if not count]
+    return RULE.judge(None, len(trials), numbers, unknown=unknown)

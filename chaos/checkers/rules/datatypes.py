@@ -4,26 +4,24 @@ An update with an unknown outcome may be there or not. So a counter lies between
 acknowledged increments, and that plus the unknown ones.
 """
 
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.support.messages import Breach, at, counted, ruled, told
-from chaos.checkers.support.objects import Place
+from chaos.checkers.support.messages import at, told
+from chaos.checkers.support.objects import describe_unread, effective_writes
 
-RULE: Final = "counters and sets have every acknowledged update once"
+RULE: Final = Rule(
+    "counters and sets have every acknowledged update once", "last read", is_safety=True
+)
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare what each node shows in the end with the updates."""
     kinds = {mode.name: mode.conflicts for mode in trial.head.modes}
-    updates: dict[Place, list[Operation]] = defaultdict(list)
-    for operation in trial.operations:
-        if operation.is_write and operation.outcome is not Outcome.FAIL:
-            updates[operation.place].append(operation)
+    updates = effective_writes(trial)
     reads = [read for read in trial.last_reads if read.outcome is Outcome.OK]
     breaches = [
         breach
@@ -33,16 +31,8 @@ def check(trial: Trial) -> RuleOutcome:
         )
     ]
     acknowledged = sum(one.outcome is Outcome.OK for some in updates.values() for one in some)
-    unread = sorted(updates.keys() - {read.place for read in reads})
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=f"{counted(len(reads), 'read')} in the end showed all of"
-        f" {counted(acknowledged, 'acknowledged update')}, and none that had failed",
-        breaches=breaches,
-        unknown=[f"{at(place)} was not read in the end" for place in unread],
-    )
+    numbers, unknown = {"acknowledged_updates": acknowledged}, describe_unread(trial, updates)
+    return RULE.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
 
 
 def _of_counter(read: Operation, updates: Sequence[Operation]) -> Iterator[Breach]:

@@ -8,12 +8,12 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.messages import told
 from chaos.checkers.support.objects import Place
 
-RULE: Final = "a refused write is never seen"
+RULE: Final = Rule("a refused write is never seen", "refused write", is_safety=True)
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -24,13 +24,8 @@ def check(trial: Trial) -> RuleOutcome:
     """
     failed = _failed(trial)
     writes = sum(o.is_write and o.outcome is Outcome.FAIL for o in trial.operations)
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=f"{counted(writes, 'write')} refused; no read or replica showed a refused write",
-        breaches=[*_acked(trial), *_shown(trial, failed), *_held(trial, failed)],
-    )
+    breaches = [*_acked(trial), *_shown(trial, failed), *_held(trial, failed)]
+    return RULE.judge(trial, writes, breaches=breaches)
 
 
 def _failed(trial: Trial) -> Mapping[tuple[Place, str | None], Operation]:
@@ -76,4 +71,4 @@ def _held(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) ->
     for write in failed.values():
         if held_by := nodes.get(write.index):
             said = f"{told(write)} was refused, and it is on {', '.join(held_by)}"
-            yield Breach(said, (write.index,))
+            yield Breach(said, (write.index,), node=held_by[0])

@@ -7,30 +7,20 @@ from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
-from chaos.checkers.recordings.expiry import (
-    EARLY,
-    LATE,
-    LEASE_S,
-    LONG,
-    LONG_ADDS,
-    SHORT,
-    SLACK_S,
-    TOUCH,
-    TOUCHED_S,
-    TTL_S,
-    WRITTEN,
-)
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
+from chaos.checkers.recordings import expiry
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.support.messages import Breach, at, counted, ruled, told
-from chaos.checkers.support.objects import Place, by_object
+from chaos.checkers.support.messages import at, told
+from chaos.checkers.support.objects import Place, by_object, describe_unread
 from chaos.checkers.support.spans import before_loss
 
-ON_TIME: Final = "a value lives as long as its TTL says, through every node"
-ONE_HOLDER: Final = "a lease has one holder until it ends"
-LONGEST: Final = "of concurrent TTLs the longest counts"
+ON_TIME: Final = Rule(
+    "a value lives as long as its TTL says, through every node", "request", is_safety=True
+)
+ONE_HOLDER: Final = Rule("a lease has one holder until it ends", "lease", is_safety=True)
+LONGEST: Final = Rule("of concurrent TTLs the longest counts", "counter", is_safety=True)
 
-_LEASE_S_MIN: Final = LEASE_S - 0.02  # nodes round to milliseconds; no clock is wrong
+_LEASE_S_MIN: Final = expiry.LEASE_S - 0.02  # nodes round to milliseconds; no clock is wrong
 
 
 def on_time(trial: Trial) -> RuleOutcome:
@@ -42,46 +32,32 @@ def on_time(trial: Trial) -> RuleOutcome:
     alive_s: dict[Place, float] = {}
     early = []
     for op in answered:
-        if op.note in (EARLY, TOUCH) and op.returned_s < alive_s[op.place]:
+        if op.note in (expiry.EARLY, expiry.TOUCH) and op.returned_s < alive_s[op.place]:
             early.append(op)
-        if op.note == WRITTEN or (op.note == TOUCH and op.status != 404):
-            alive_s[op.place] = op.invoked_s + (TOUCHED_S if op.note == TOUCH else TTL_S) - SLACK_S
-    late = [op for op in answered if op.note == LATE]
+        if op.note == expiry.WRITTEN or (op.note == expiry.TOUCH and op.status != 404):
+            ttl_s = expiry.TOUCHED_S if op.note == expiry.TOUCH else expiry.TTL_S
+            alive_s[op.place] = op.invoked_s + ttl_s - expiry.SLACK_S
+    late = [op for op in answered if op.note == expiry.LATE]
     wrong = [op for op in early if op.status == 404] + [op for op in late if op.shown]
-    return ruled(
-        ON_TIME,
-        trial,
-        is_safety=True,
-        kept=f"{counted(len(early), 'request')} came before a value expired, of which"
-        f" {sum(op.note == TOUCH for op in early)} touched it, and {len(late)} afterwards",
-        breaches=[Breach(f"{told(op)}, {op.note}, got {op.status}", (op.index,)) for op in wrong],
-    )
+    touches = sum(op.note == expiry.TOUCH for op in early)
+    numbers = {"before_the_expiry": len(early), "touches": touches, "afterwards": len(late)}
+    breaches = [Breach(f"{told(op)}, {op.note}, got {op.status}", (op.index,)) for op in wrong]
+    return ON_TIME.judge(trial, len(early) + len(late), numbers, breaches=breaches)
 
 
 def longest_counts(trial: Trial) -> RuleOutcome:
     """A short TTL that has not seen a long one ends nothing that the long one has seen."""
     done = [op for op in before_loss(trial, trial.operations) if op.outcome is Outcome.OK]
-    unseen = {op.place for op in done if op.note == SHORT and _sum(op) < LONG_ADDS}
-    extended = {op.place: op for op in done if op.note == LONG and op.place in unseen}
+    unseen = {op.place for op in done if op.note == expiry.SHORT and _sum(op) < expiry.LONG_ADDS}
+    extended = {op.place: op for op in done if op.note == expiry.LONG and op.place in unseen}
     reads = [op for op in trial.last_reads if op.place in extended and op.outcome is Outcome.OK]
-    unread = sorted(extended.keys() - {read.place for read in reads})
-    return ruled(
-        LONGEST,
-        trial,
-        is_safety=True,
-        kept=f"{counted(len(extended), 'counter')} outlived the shorter of two concurrent TTLs",
-        breaches=[
-            Breach(
-                f"{at(read.place)} is {_sum(read)} at {read.node}, though {told(long)} made it"
-                f" {_sum(long)} {LONG}",
-                (long.index,),
-                read=read,
-            )
-            for read in reads
-            if _sum(read) < _sum(long := extended[read.place])
-        ],
-        unknown=[f"{at(place)} was not read in the end" for place in unread],
-    )
+    breaches = []
+    for read in reads:
+        if _sum(read) < _sum(long := extended[read.place]):
+            said = f"{at(read.place)} is {_sum(read)} at {read.node}, though {told(long)} made it"
+            breaches.append(Breach(f"{said} {_sum(long)} {expiry.LONG}", (long.index,), read=read))
+    unknown = describe_unread(trial, extended)
+    return LONGEST.judge(trial, len(extended), breaches=breaches, unknown=unknown)
 
 
 def _sum(operation: Operation) -> int:
@@ -96,13 +72,8 @@ def one_holder(trial: Trial) -> RuleOutcome:
         if op.workload == "leases" and op.outcome is Outcome.OK
     ]
     crowds = [breach for winners in by_object(won).values() for breach in _crowds(winners)]
-    return ruled(
-        ONE_HOLDER,
-        trial,
-        is_safety=True,
-        kept=f"{counted(len(won), 'lease')} of {LEASE_S:g} s had one holder each",
-        breaches=sorted(crowds, key=lambda breach: len(breach.operations)),
-    )
+    crowds.sort(key=lambda breach: len(breach.operations))
+    return ONE_HOLDER.judge(trial, len(won), {"lease_s": expiry.LEASE_S}, breaches=crowds)
 
 
 def _crowds(winners: Sequence[Operation]) -> Iterator[Breach]:
@@ -114,8 +85,8 @@ def _crowds(winners: Sequence[Operation]) -> Iterator[Breach]:
             if (took_s := last.returned_s - first.invoked_s) < before * _LEASE_S_MIN:
                 crowd = later[: before + 1]
                 said = (
-                    f"{at(first.place)} was leased {len(crowd)} times for {LEASE_S:g} s, within"
-                    f" {took_s:.3f} s from {told(first)}"
+                    f"{at(first.place)} was leased {len(crowd)} times for {expiry.LEASE_S:g} s,"
+                    f" within {took_s:.3f} s from {told(first)}"
                 )
                 yield Breach(said, tuple(op.index for op in crowd))
                 break

@@ -6,6 +6,7 @@ compared with the calm parts of the trial, and must show a sign that is typical 
 Overlapping faults share their signs. Signs of a process, clock or disk must be at that node.
 """
 
+import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ from functools import cached_property
 from statistics import quantiles
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Numbers, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import (
     Action,
@@ -26,12 +27,11 @@ from chaos.checkers.recordings.recording import (
     region_of,
 )
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.messages import counted, ruled
 from chaos.checkers.support.processes import Life, grown, is_another, lives
 from chaos.checkers.support.spans import core, extent, merged
 
-FELT: Final = "every fault had an effect"
-PROVED: Final = "the lab's faults passed their self-test"
+FELT: Final = Rule("every fault had an effect", "fault")
+PROVED: Final = Rule("the lab's faults passed their self-test", "probe")
 
 LAG_S: Final = 1.0
 """So long after a fault is over its consequences still come in: timeouts, samples."""
@@ -136,28 +136,26 @@ class _Window:
         return self.nodes if is_of_links else self.members - self.nodes
 
 
-_Sign = Callable[[_Window], str]
-"""The sign that it found, in words; "" if none."""
+_Sign = Callable[[_Window], Numbers]
+"""Gives the number that shows the sign; nothing if there is no such sign."""
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Look for a trace of every fault."""
     scene = _Scene(trial)
-    felt, unfelt = [], []
+    felt, unfelt = dict[str, float | None](), []
     for fault in trial.head.faults:
         span = extent(fault, trial.head.duration_s)
         window = _Window(scene=scene, fault=fault, span=span)
         signs = (sign(window) for sign in _SIGNS.get(fault.kind, ()))
-        if sign := next(filter(None, signs), ""):
-            felt.append(f"“{fault.said}”: {sign}")
+        if sign := next(filter(None, signs), None):
+            felt |= sign if len(felt) < _SIGNS_TOLD else {}
         else:
             when = f"{fault.kind}, {span.from_s:.1f} to {span.until_s:.1f} s"
             unfelt.append(f"no sign of {fault.said!r} ({when}) in any figure or request")
     if trial.head.store is StoreKind.CLUSTER:  # other stores do not use every link
         unfelt += _silent_links(trial)
-    shown = "; ".join([*dict.fromkeys(felt)][:_SIGNS_TOLD])
-    kept = f"{len(felt)} of {counted(len(felt), 'fault')} had a visible effect, such as {shown}"
-    return ruled(FELT, trial, kept=kept if felt else "nothing was broken", unknown=unfelt)
+    return FELT.judge(trial, len(trial.head.faults), felt, unknown=unfelt)
 
 
 def probes_passed(trial: Trial) -> RuleOutcome:
@@ -167,8 +165,7 @@ def probes_passed(trial: Trial) -> RuleOutcome:
     if not probes and any(fault.kind in _OF_THE_NETWORK for fault in trial.head.faults):
         failed.append("the network was broken without a probe of the tools")
     names = ", ".join(probe.name for probe in probes)
-    kept = f"{counted(len(probes), 'probe')} passed: {names}" if probes else "nothing was probed"
-    return ruled(PROVED, trial, kept=kept, unknown=failed)
+    return PROVED.judge(trial, len(probes), unknown=failed, remark=names)
 
 
 def _ends(target: str) -> tuple[str, ...]:
@@ -179,30 +176,25 @@ def _ends(target: str) -> tuple[str, ...]:
 # -- signs of a broken network -------------------------------------------------------------------
 
 
-def _taken_for_down(window: _Window) -> str:
+def _taken_for_down(window: _Window) -> Numbers:
     """A node considered another one down."""
-    lowest = _lowest(window, "up")
-    if lowest is None or lowest[0] >= window.size:
-        return ""
-    return f"{lowest[1]} saw only {lowest[0]:.0f} of {window.size} nodes as up"
+    count, node = _lowest(window, "up")
+    return {f"nodes_up_for_{node}": count} if count < window.size else {}
 
 
-def _disconnected(window: _Window) -> str:
-    peers = window.size - 1
-    lowest = _lowest(window, "peers_connected")
-    if lowest is None or lowest[0] >= peers:
-        return ""
-    return f"{lowest[1]} was connected to {lowest[0]:.0f} of {peers} peers"
+def _disconnected(window: _Window) -> Numbers:
+    count, node = _lowest(window, "peers_connected")
+    return {f"peers_connected_to_{node}": count} if count < window.size - 1 else {}
 
 
-def _lagged(window: _Window) -> str:
+def _lagged(window: _Window) -> Numbers:
     """A region fell behind by at least half of the fault's time."""
     told = [of.get("region_lag_seconds", 0.0) for s in window.samples for of in s.nodes.values()]
     is_sign = max(told, default=0.0) > max(LAG_S, (window.span.until_s - window.span.from_s) / 2)
-    return f"a region was {max(told):.1f} s behind" if is_sign else ""
+    return {"region_lag_s": max(told)} if is_sign else {}
 
 
-def _lowest(window: _Window, figure: str) -> tuple[float, str] | None:
+def _lowest(window: _Window, figure: str) -> tuple[float, str]:
     """The lowest value of a figure among the observers, and its node."""
     told = [
         (figures[figure], node)
@@ -210,16 +202,16 @@ def _lowest(window: _Window, figure: str) -> tuple[float, str] | None:
         for node, figures in sample.nodes.items()
         if node in window.observers and figure in figures
     ]
-    return min(told, default=None)
+    return min(told, default=(math.inf, ""))
 
 
-def _in_trouble(window: _Window) -> str:
+def _in_trouble(window: _Window) -> Numbers:
     """Requests between nodes failed more often than in calm times."""
-    return _rose(window.scene, window.span, _TROUBLE, "failed requests between nodes")
+    return _rose(window.scene, window.span, _TROUBLE, "failed_requests_between_nodes")
 
 
-def _rose(scene: _Scene, span: Window, names: Sequence[str], said: str) -> str:
-    """A sign if the counters rose faster than in calm times; `said` names what they count."""
+def _rose(scene: _Scene, span: Window, names: Sequence[str], sign: str) -> Numbers:
+    """A sign if the counters rose faster than in calm times; `sign` names what they count."""
     rise, seconds, calm_rise, calm_seconds = 0.0, 0.0, 0.0, 0.0
     for life in scene.lives:
         for from_s, until_s, growth in grown(life, names):
@@ -230,19 +222,19 @@ def _rose(scene: _Scene, span: Window, names: Sequence[str], said: str) -> str:
                 calm_rise += growth
                 calm_seconds += until_s - from_s
     usual = calm_rise / calm_seconds * seconds if calm_seconds else 0.0
-    return f"{rise:.0f} {said}" if rise > _TIMES * usual else ""
+    return {sign: rise} if rise > _TIMES * usual else {}
 
 
-def _failed_more(window: _Window) -> str:
+def _failed_more(window: _Window) -> Numbers:
     """A larger share of requests failed than in calm times."""
     calm, asked = window.scene.calm, window.asked
     failed = sum(not operation.is_answered for operation in asked)
     failed_calm = sum(not operation.is_answered for operation in calm)
     usual = failed_calm / len(calm) * len(asked) if calm else 0.0
-    return f"{failed} of {counted(len(asked), 'request')} failed" if failed > _TIMES * usual else ""
+    return {"failed_requests": failed} if failed > _TIMES * usual else {}
 
 
-def _slower(window: _Window) -> str:
+def _slower(window: _Window) -> Numbers:
     """Requests took longer: all of them, or those of a node or client at a broken link."""
     for end in ("", *sorted(window.ends)):
         calm = [o.latency_s for o in window.scene.calm if _concerns(o, end)]
@@ -252,11 +244,9 @@ def _slower(window: _Window) -> str:
         for percent in (50, 90):
             usual_s, now_s = (quantiles(each, n=10)[percent // 10 - 1] for each in (calm, asked))
             if now_s > usual_s * _SLOWER and now_s > usual_s + _SLOWER_S:
-                return (
-                    f"the p{percent} latency{' at ' if end else ''}{end} rose from"
-                    f" {1000 * usual_s:.1f} to {1000 * now_s:.1f} ms"
-                )
-    return ""
+                where = end and f"_at_{end}"
+                return {f"rise_of_p{percent}_latency{where}_ms": 1000 * (now_s - usual_s)}
+    return {}
 
 
 def _concerns(operation: Operation, end: str) -> bool:
@@ -264,14 +254,11 @@ def _concerns(operation: Operation, end: str) -> bool:
     return end in ("", operation.node, operation.client, operation.client.partition(".")[0])
 
 
-def _probed(window: _Window) -> str:
+def _probed(window: _Window) -> Numbers:
     """A fault that lasts the whole trial has no calm to compare with, so its probe counts."""
-    if not window.scene.is_all(window.span):
-        return ""
-    for probe in window.scene.trial.head.probes:
-        if probe.passed and window.fault.kind in probe.name.lower():
-            return f"it lasted all the time, and was probed before: {probe.said}"
-    return ""
+    kind, probes = window.fault.kind, window.scene.trial.head.probes
+    passed = sum(probe.passed and kind in probe.name.lower() for probe in probes)
+    return {f"probes_of_{kind}": passed} if passed and window.scene.is_all(window.span) else {}
 
 
 def _silent_links(trial: Trial) -> Iterator[str]:
@@ -288,54 +275,50 @@ def _silent_links(trial: Trial) -> Iterator[str]:
 # -- signs of a broken process -------------------------------------------------------------------
 
 
-def _ended(window: _Window) -> str:
+def _ended(window: _Window) -> Numbers:
     """A sample saw that the process had exited."""
-    for sample in window.samples:
-        for node in sorted(window.nodes):
-            if sample.states.get(node) in ("stopped", "died"):
-                return f"{node} had {sample.states[node]}"
-    return ""
+    states = (sample.states.get(node) for sample in window.samples for node in window.nodes)
+    exited = sum(state in ("stopped", "died") for state in states)
+    return {"samples_of_an_exited_process": exited} if exited else {}
 
 
-def _started_anew(window: _Window) -> str:
+def _started_anew(window: _Window) -> Numbers:
     samples = window.scene.trial.samples
     for node in sorted(window.nodes):
         seen = [(s.at_s, s.nodes[node]) for s in samples if node in s.nodes]
         before = [figures for at_s, figures in seen if at_s <= window.span.from_s]
         after = [figures for at_s, figures in seen if at_s > window.span.from_s]
         if before and any(is_another(before[-1], figures) for figures in after):
-            return f"{node} restarted"
-    return ""
+            return {f"restarts_of_{node}": 1}
+    return {}
 
 
-def _kept_waiting(window: _Window) -> str:
+def _kept_waiting(window: _Window) -> Numbers:
     """The node answered none of the requests of the first half of its pause before that ended."""
     from_s, until_s = core(window.fault, window.span.until_s)
     early = window.scene.asked(Window(from_s, (from_s + until_s) / 2))
     waits = [one.returned_s >= until_s for one in early if one.node in window.nodes]
-    return f"{counted(len(waits), 'request')} waited for it" if waits and all(waits) else ""
+    return {"requests_that_waited": len(waits)} if waits and all(waits) else {}
 
 
-def _refused(window: _Window) -> str:
-    return _rose(
-        window.scene, window.span, ["commits_failed_total"], "commits failed, on all nodes"
-    )
+def _refused(window: _Window) -> Numbers:
+    return _rose(window.scene, window.span, ["commits_failed_total"], "failed_commits")
 
 
-def _new_disk_known(window: _Window) -> str:
+def _new_disk_known(window: _Window) -> Numbers:
     """The cluster enters a node's new disk in a new placement."""
     later = window.span._replace(until_s=window.scene.trial.head.duration_s)
-    return _rose(window.scene, later, ["placement_epoch"], "times a node learnt a new placement")
+    return _rose(window.scene, later, ["placement_epoch"], "new_placements_learnt")
 
 
-def _refilled(window: _Window) -> str:
+def _refilled(window: _Window) -> Numbers:
     """Keys were seen to be missing from the wiped node, or to be repaired."""
     later = [s for s in window.scene.trial.samples if s.at_s > window.span.from_s]
     divergent = max((sample.divergent or 0 for sample in later), default=0)
     if divergent:
-        return f"{divergent} of {later[-1].watched} watched keys were not on all their primaries"
+        return {"keys_missing_on_a_primary": divergent}
     until_the_end = Window(window.span.from_s, window.scene.trial.head.duration_s)
-    return _rose(window.scene, until_the_end, _MENDING, "keys were repaired")
+    return _rose(window.scene, until_the_end, _MENDING, "keys_repaired")
 
 
 # -- signs of a wrong clock ----------------------------------------------------------------------
@@ -356,7 +339,7 @@ class _Stamp(NamedTuple):
     doubt_ms: float
 
 
-def _clock_differs(window: _Window) -> str:
+def _clock_differs(window: _Window) -> Numbers:
     """Values written through the node have timestamps that are off from the others."""
     trial = window.scene.trial
     wrong = {node for f in trial.head.faults if f.kind == "clock" for node in f.targets}
@@ -364,7 +347,7 @@ def _clock_differs(window: _Window) -> str:
     # A stamp may have been raised above another's, never lowered.
     usual_ms = min((s.off_ms + s.doubt_ms for s in stamps if s.node not in wrong), default=None)
     if usual_ms is None:
-        return ""
+        return {}
     for stamp in stamps:
         off_ms = stamp.off_ms - usual_ms
         is_then = window.span.from_s <= stamp.at_s <= window.span.until_s
@@ -373,8 +356,8 @@ def _clock_differs(window: _Window) -> str:
             and is_then
             and abs(off_ms) > stamp.doubt_ms + _CLOCK_SLACK_MS
         ):
-            return f"a value written through {stamp.node} is {off_ms / 1000:+.2f} s off"
-    return ""
+            return {f"clock_offset_of_{stamp.node}_s": off_ms / 1000}
+    return {}
 
 
 def _stamps(trial: Trial) -> Iterator[_Stamp]:

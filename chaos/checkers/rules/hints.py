@@ -1,13 +1,11 @@
 """Every stored hint is delivered, merged into a later one, or expired. None is held in the end."""
 
-from collections.abc import Iterator, Mapping
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.support.messages import Breach, counted, ruled
 
-RULE: Final = "every hint is accounted for"
+RULE: Final = Rule("every hint is accounted for", "stored hint")
 
 _NAMES: Final = ("stored", "delivered", "superseded", "expired", "held")
 
@@ -21,29 +19,16 @@ def check(trial: Trial, *, exact: bool = True, may_expire: bool = False) -> Rule
         may_expire: the experiment lets hints expire on purpose.
     """
     hints = trial.head.hints
-    unknown = [name for name in _NAMES if name not in hints]
-    sums = ", ".join(f"{hints.get(name, 0)} {name}" for name in _NAMES)
-    kept = f"hints: {sums}; stored is the sum of the others"
-    if not exact:
-        kept = f"hints: {sums}; some counts were lost with a disk, so stored may exceed the rest"
-    return ruled(
-        RULE,
-        trial,
-        kept=kept,
-        breaches=[] if unknown else [*_breaches(hints, sums, exact, may_expire)],
-        unknown=[f"hints were not counted: {', '.join(unknown)}"] if unknown else [],
-    )
-
-
-def _breaches(
-    hints: Mapping[str, int], sums: str, exact: bool, may_expire: bool
-) -> Iterator[Breach]:
-    unaccounted = hints["stored"] - sum(hints[name] for name in _NAMES[1:])
-    if unaccounted < 0:
-        yield Breach(f"{-unaccounted} more hints were removed than were stored ({sums})")
-    if unaccounted > 0 and exact:
-        yield Breach(f"{counted(unaccounted, 'hint')} vanished ({sums})")
-    if hints["held"]:
-        yield Breach(f"{counted(hints['held'], 'hint')} still held in the end")
-    if hints["expired"] and not may_expire:
-        yield Breach(f"{counted(hints['expired'], 'hint')} expired undelivered")
+    if uncounted := [name for name in _NAMES if name not in hints]:
+        return RULE.judge(trial, unknown=f"hints were not counted: {', '.join(uncounted)}")
+    numbers = {name: hints[name] for name in _NAMES[1:]}
+    numbers["unaccounted"] = unaccounted = hints["stored"] - sum(numbers.values())
+    wrong = {
+        "more hints were removed than stored": unaccounted < 0,
+        "hints vanished": unaccounted > 0 and exact,
+        "hints were still held in the end": hints["held"],
+        "hints expired undelivered": hints["expired"] and not may_expire,
+    }
+    breaches = [Breach(what) for what, is_so in wrong.items() if is_so]
+    remark = "" if exact else "some counts were lost with a disk"
+    return RULE.judge(trial, hints["stored"], numbers, breaches=breaches, remark=remark)

@@ -1,20 +1,23 @@
 """Every value that is read or stored was written to that key before.
 
-Values name their key and carry a checksum (`model/values.py`). So a torn body, a mix of siblings or
-a value of another key is detected.
+Values name their key and carry a checksum (`recordings/values.py`). So a torn body, a mix of
+siblings or a value of another key is detected.
 """
 
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.recordings.values import named
-from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.messages import at, told
 from chaos.checkers.support.objects import Place
 
-RULE: Final = "every value that is read was written to its key"
+RULE: Final = Rule("every value that is read was written to its key", "value", is_safety=True)
+
+_Flaw = tuple[str, str]
+"""The kind of a breach, and what was seen."""
 
 
 class _Written:
@@ -33,19 +36,22 @@ class _Written:
                 name, sent_s = (operation.place, operation.written), operation.invoked_s
                 self.put_s[name] = min(self.put_s.get(name, sent_s), sent_s)
 
-    def fault_of(self, place: Place, text: str, seen_s: float) -> str:
-        """What is wrong with a text that was seen at a place; "" if nothing is."""
+    def fault_of(self, place: Place, text: str, seen_s: float) -> _Flaw | None:
+        """What is wrong with a text that was seen at a place."""
         value = named(text)
         if value is None:
-            return f"a damaged value: {text[:120]!r}"
+            return "damaged", f"a damaged value: {text[:120]!r}"
         if value.key != place[1]:
-            return f"a value of the key {value.key}"
+            return "misplaced", f"a value of the key {value.key}"
         since_s = self.put_s.get((place, text))
         if since_s is None:
-            return f"a value of client {value.client} whose write was refused, or never sent"
+            return (
+                "unwritten",
+                f"a value of client {value.client} whose write was refused, or never sent",
+            )
         if since_s > seen_s:
-            return f"a value that client {value.client} wrote only later"
-        return ""
+            return "early", f"a value that client {value.client} wrote only later"
+        return None
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -53,15 +59,10 @@ def check(trial: Trial) -> RuleOutcome:
     written = _Written(trial)
     shown = sum(len(operation.shown or ()) for operation in trial.operations)
     held = sum(not value.deleted for state in trial.final for value in state.values)
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=f"all {counted(shown, 'value')} in answers and {held} held by nodes in the end are"
-        " intact, and were written to their key",
-        breaches=[*_shown(trial, written), *_held(trial, written)],
-        unknown=[] if trial.operations else ["no request was sent"],
-    )
+    numbers = {"in_answers": shown, "held_in_the_end": held}
+    breaches = [*_shown(trial, written), *_held(trial, written)]
+    unknown = "" if trial.operations else "no request was sent"
+    return RULE.judge(trial, shown + held, numbers, breaches=breaches, unknown=unknown)
 
 
 def _shown(trial: Trial, written: _Written) -> Iterator[Breach]:
@@ -72,11 +73,11 @@ def _shown(trial: Trial, written: _Written) -> Iterator[Breach]:
         if operation.shown_deleted:
             deleted_s = written.deleted_s.get(operation.place)
             if deleted_s is None or deleted_s > operation.returned_s:
-                yield _breach(operation, '"deleted", though nobody had deleted it')
+                yield _breach(operation, ("deleted", '"deleted", though nobody had deleted it'))
 
 
-def _breach(operation: Operation, fault: str, writer: tuple[int, ...] = ()) -> Breach:
-    return Breach(f"{told(operation)} showed {fault}", (*writer, operation.index))
+def _breach(operation: Operation, fault: _Flaw, writer: tuple[int, ...] = ()) -> Breach:
+    return Breach(f"{told(operation)} showed {fault[1]}", (*writer, operation.index), kind=fault[0])
 
 
 def _writer(trial: Trial, place: Place, text: str) -> tuple[int, ...]:
@@ -86,11 +87,11 @@ def _writer(trial: Trial, place: Place, text: str) -> tuple[int, ...]:
 
 
 def _held(trial: Trial, written: _Written) -> Iterator[Breach]:
-    found: dict[tuple[Place, str], list[str]] = defaultdict(list)
+    found: dict[tuple[Place, _Flaw], list[str]] = defaultdict(list)
     for state in trial.final:
         place = (state.bucket, state.key)
         for value in state.values:
             if not value.deleted and (fault := written.fault_of(place, value.text, float("inf"))):
                 found[place, fault].append(state.node)
-    for (place, fault), nodes in found.items():
-        yield Breach(f"{at(place)} on {', '.join(nodes)} is {fault}", (), place, nodes[0])
+    for (place, (kind, seen)), nodes in found.items():
+        yield Breach(f"{at(place)} on {', '.join(nodes)} is {seen}", (), place, nodes[0], kind=kind)

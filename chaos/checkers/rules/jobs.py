@@ -3,15 +3,17 @@
 from collections import Counter
 from typing import Final
 
-from chaos.checkers.findings import JobCounts, RuleOutcome
+from chaos.checkers.findings import JobCounts
+from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Outcome, Trial
-from chaos.checkers.support.messages import Breach, counted, ruled
 
 QUEUE: Final = "queue"
 """The name of the workload."""
 
-MEASURED: Final = "the jobs of the queue were counted"
-RULE: Final = "no job runs twice, and only a pop without an answer loses one"
+MEASURED: Final = Rule("the jobs of the queue were counted", "job", is_safety=True)
+RULE: Final = Rule(
+    "no job runs twice, and only a pop without an answer loses one", "job", is_safety=True
+)
 
 
 def count(trial: Trial) -> JobCounts | None:
@@ -32,16 +34,8 @@ def count(trial: Trial) -> JobCounts | None:
 
 def check(trial: Trial, jobs: JobCounts, *, is_promised: bool) -> RuleOutcome:
     """Whether the counts can be trusted and, if that `is_promised`, are what `RULE` allows."""
-    said = (
-        f"of {counted(jobs.pushed, 'job')}, {jobs.lost} were lost and {jobs.run_twice} ran twice;"
-        f" {counted(jobs.unknown_pops, 'pop')} had an unknown outcome"
-    )
+    numbers = {"lost": jobs.lost, "run_twice": jobs.run_twice, "unknown_pops": jobs.unknown_pops}
     is_broken = jobs.run_twice or (jobs.is_drained and jobs.lost > jobs.unknown_pops)
-    return ruled(
-        RULE if is_promised else MEASURED,
-        trial,
-        is_safety=True,
-        kept=said,
-        breaches=[Breach(said)] if is_promised and is_broken else [],
-        unknown=[] if jobs.pushed and jobs.is_drained else ["the queue was not filled and emptied"],
-    )
+    unknown = "" if jobs.pushed and jobs.is_drained else "the queue was not filled and emptied"
+    rule, holds = (RULE, not is_broken) if is_promised else (MEASURED, True)
+    return rule.judge(trial, jobs.pushed, numbers, holds=holds, unknown=unknown)

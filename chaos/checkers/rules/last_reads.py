@@ -2,13 +2,15 @@
 
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.support.messages import Breach, at, counted, ruled
-from chaos.checkers.support.objects import Ending, ending, placements, states_by_place
+from chaos.checkers.support.messages import at, counted
+from chaos.checkers.support.objects import Ending, by_object, ending, placements, states_by_place
 
-RULE: Final = "in the end every node answers with what the replicas hold"
+RULE: Final = Rule(
+    "in the end every node answers with what the replicas hold", "read", is_safety=True
+)
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -21,26 +23,20 @@ def check(trial: Trial) -> RuleOutcome:
     settled = [one for one in trial.last_reads if endings[one.place].is_settled]
     judged = [one for one in settled if one.outcome is Outcome.OK]
     answered = {(one.place, one.node) for one in judged}
-    keys = {one.place for one in judged}
     silent = [one for one in settled if (one.place, one.node) not in answered]
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=f"{counted(len(judged), 'read')} of {counted(len(keys), 'key')} through"
-        f" {counted(len({one.node for one in judged}), 'node')} showed what the replicas hold",
-        breaches=[
-            Breach(
-                f"{at(one.place)} read through {one.node} showed"
-                f" {counted(len(one.shown or ()), 'value')}, but the replicas hold"
-                f" {len(endings[one.place].texts)}",
-                read=one,
-            )
-            for one in judged
-            if not _is_right(one, endings[one.place], modes[one.mode].conflicts)
-        ],
-        unknown=[f"{at(one.place)} was not answered by {one.node}: {one.error}" for one in silent],
-    )
+    breaches = [
+        Breach(
+            f"{at(one.place)} read through {one.node} showed"
+            f" {counted(len(one.shown or ()), 'value')}, but the replicas hold"
+            f" {len(endings[one.place].texts)}",
+            read=one,
+        )
+        for one in judged
+        if not _is_right(one, endings[one.place], modes[one.mode].conflicts)
+    ]
+    numbers = {"keys": len(by_object(judged)), "nodes": len({one.node for one in judged})}
+    unknown = [f"{at(one.place)} was not answered by {one.node}: {one.error}" for one in silent]
+    return RULE.judge(trial, len(judged), numbers, breaches=breaches, unknown=unknown)
 
 
 def _is_right(read: Operation, end: Ending, conflicts: Conflicts) -> bool:

@@ -9,10 +9,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, Outcome, Trial
-from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.messages import at, told
 from chaos.checkers.support.objects import (
     ObjectHistory,
     Place,
@@ -21,7 +21,7 @@ from chaos.checkers.support.objects import (
     undumped,
 )
 
-RULE: Final = "last write wins keeps one value, the latest"
+RULE: Final = Rule("last write wins keeps one value, the latest", "key", is_safety=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,16 +70,9 @@ def check(trial: Trial) -> RuleOutcome:
     objects = histories(trial, Conflicts.LWW)
     updates = lost_updates(trial)
     stamps = _stamps(trial)
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=f"{counted(len(objects), 'key')} ended with one value that somebody wrote, the"
-        f" latest; {updates.lost} of {counted(updates.acked, 'acknowledged write')} were"
-        " overwritten unseen, which this mode allows",
-        breaches=[b for one in objects for b in _breaches(one, stamps.get(one.place, {}))],
-        unknown=undumped(objects),
-    )
+    numbers = {"acknowledged_writes": updates.acked, "overwritten_unseen_as_allowed": updates.lost}
+    breaches = [b for one in objects for b in _breaches(one, stamps.get(one.place, {}))]
+    return RULE.judge(trial, len(objects), numbers, breaches=breaches, unknown=undumped(objects))
 
 
 def _lost(one: ObjectHistory) -> Iterator[int]:
@@ -103,20 +96,14 @@ def _breaches(one: ObjectHistory, stamps: Mapping[int, int]) -> Iterator[Breach]
         yield Breach(f"nothing is left of {at(one.place)}, which nobody deleted", (puts[-1].index,))
     for value in latest:
         if not value.deleted and not one.writers_of(value.text):
-            yield Breach(
-                f"{at(one.place)} ended as {value.text[:60]!r}, which nobody is known to have"
-                " written",
-                one.causality.writers_of(value.text),
-                one.place,
-            )
+            said = f"{at(one.place)} ended as {value.text[:60]!r}, which nobody is known to have"
+            writers = one.causality.writers_of(value.text)
+            yield Breach(f"{said} written", writers, one.place, kind="unwritten")
     latest_ms = latest[0].modified_at_ms if latest else 0
     for write in one.acked:
-        if stamps.get(write.index, 0) > latest_ms and not one.ending.missing:
-            yield Breach(
-                f"{told(write)} is on a disk and"
-                f" {stamps[write.index] - latest_ms} ms later than what is left",
-                (write.index,),
-            )
+        if (later_ms := stamps.get(write.index, 0) - latest_ms) > 0 and not one.ending.missing:
+            said = f"{told(write)} is on a disk and {later_ms} ms later than what is left"
+            yield Breach(said, (write.index,), kind="outdated")
 
 
 def _stamps(trial: Trial) -> Mapping[Place, Mapping[int, int]]:

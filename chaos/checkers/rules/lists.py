@@ -8,14 +8,14 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, KeyList, Operation, Trial
-from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.messages import told
 from chaos.checkers.support.objects import ObjectHistory, histories
 from chaos.checkers.support.spans import before_loss
 
-RULE: Final = "a list has every key that exists, once, and no other"
+RULE: Final = Rule("a list has every key that exists, once, and no other", "list", is_safety=True)
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -23,15 +23,9 @@ def check(trial: Trial) -> RuleOutcome:
     judged = before_loss(trial, trial.lists)
     objects = histories(trial, Conflicts.SIBLINGS)
     longest = max((len(one.keys) for one in judged), default=0)
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=f"no wrong key in {counted(len(judged), 'list')} of up to {counted(longest, 'key')};"
-        f" {sum(one.is_query for one in judged)} of them were queries of an index",
-        broken=f"wrong or missing keys in {counted(len(judged), 'list')}",
-        breaches=[breach for one in judged for breach in _breaches(one, objects)],
-    )
+    numbers = {"queries": sum(one.is_query for one in judged), "keys_in_the_longest": longest}
+    breaches = [breach for one in judged for breach in _breaches(one, objects)]
+    return RULE.judge(trial, len(judged), numbers, breaches=breaches)
 
 
 def _breaches(keys: KeyList, objects: Sequence[ObjectHistory]) -> Iterator[Breach]:

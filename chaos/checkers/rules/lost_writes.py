@@ -7,13 +7,13 @@ the value that it deleted is still stored.
 from collections.abc import Iterator
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, Operation, Trial
-from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.messages import told
 from chaos.checkers.support.objects import ObjectHistory, histories, undumped
 
-RULE: Final = "no acknowledged write is lost"
+RULE: Final = Rule("no acknowledged write is lost", "acknowledged write", is_safety=True)
 
 _HOW_LOST: Final = {
     Action.PUT: "was not replaced, and no primary has it",
@@ -29,25 +29,10 @@ def check(trial: Trial) -> RuleOutcome:
     objects = histories(trial, Conflicts.SIBLINGS)
     judged = [one for one in objects if not one.ending.is_hinted and not one.ending.missing]
     acked = sum(len(one.acked) for one in judged)
-    kept = (
-        f"all {counted(acked, 'acknowledged write')} to {counted(len(judged), 'key')} are stored"
-        " or were replaced by a client that had seen them"
-    )
-    if left_out := len(objects) - len(judged):
-        kept += f"; left out: {counted(left_out, 'key')} with undelivered hints"
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=kept,
-        broken=f"of {counted(acked, 'acknowledged write')} lost",
-        breaches=[
-            Breach(f"{told(write)} {_HOW_LOST[write.action]}", (write.index,))
-            for one in judged
-            for write in _lost(one)
-        ],
-        unknown=undumped(objects),
-    )
+    numbers = {"keys": len(judged), "keys_left_out": len(objects) - len(judged)}
+    writes = (write for one in judged for write in _lost(one))
+    breaches = [Breach(f"{told(one)} {_HOW_LOST[one.action]}", (one.index,)) for one in writes]
+    return RULE.judge(trial, acked, numbers, breaches=breaches, unknown=undumped(objects))
 
 
 def lost(trial: Trial) -> frozenset[int]:

@@ -7,12 +7,12 @@ during the whole request, and assumes that any nodes which reach each other coul
 from collections.abc import Sequence
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Operation, Outcome, RecordedFault, Trial
-from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.messages import told
 from chaos.faults.links import CutKind, Direction, unanswered
 
-RULE: Final = "only primaries count towards PR and PW"
+RULE: Final = Rule("only primaries count towards PR and PW", "request")
 
 
 def applies(trial: Trial) -> bool:
@@ -39,16 +39,11 @@ def check(trial: Trial) -> RuleOutcome:
                 f" only {reached} of its primaries ({' '.join(primaries[request.place])})"
             )
             breaches.append(Breach(said, (request.index,)))
-    return ruled(
-        RULE,
-        trial,
-        # The probes test the fault injection. If a probe failed, traffic may have crossed a cut
-        # link, and a violation proves nothing.
-        is_safety=all(probe.passed for probe in trial.head.probes),
-        kept=f"{counted(beyond_reach, 'request')} could reach too few primaries; none succeeded",
-        broken=f"of {counted(beyond_reach, 'request')} that could reach too few primaries",
-        breaches=breaches,
-    )
+    # The probes test the fault injection. If a probe failed, traffic may have crossed a cut link,
+    # and a violation proves nothing.
+    rule = RULE._replace(is_safety=all(probe.passed for probe in trial.head.probes))
+    numbers = {"could_reach_too_few_primaries": beyond_reach}
+    return rule.judge(trial, len(trial.operations), numbers, breaches=breaches)
 
 
 def _reachable(trial: Trial, request: Operation) -> set[str]:

@@ -7,13 +7,17 @@ has returned without its disk, and last-write-wins modes while a clock is wrong.
 
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.rules.staleness import read_checks
-from chaos.checkers.support.messages import Breach, counted, listed, ruled, told
+from chaos.checkers.rules.staleness import by_mode, read_checks
+from chaos.checkers.support.messages import told
 
-RULE: Final = "with strict quorums and R + W > N, no read misses an acknowledged write"
+RULE: Final = Rule(
+    "with strict quorums and R + W > N, no read misses an acknowledged write",
+    "read",
+    is_safety=True,
+)
 
 
 def overlapping(trial: Trial) -> frozenset[str]:
@@ -37,22 +41,16 @@ def check(trial: Trial) -> RuleOutcome:
     until_s = min(lost_s, default=float("inf"))
     seen = [one for one in read_checks(own, trial.head.modes) if one.at_s < until_s]
     operations = {operation.index: operation for operation in own}
-    reads = f"{counted(len(seen), 'read')} with {listed(sorted({one.mode for one in own}))}"
-    reads += f" (only those before a disk was lost at {until_s:.1f} s)" if lost_s else ""
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=f"no stale read among {reads}",
-        broken=f"stale among {reads}",
-        breaches=[
-            Breach(
-                f"{told(operations[one.operation])} ({one.mode}) was answered"
-                f" {operations[one.operation].status} without write #{one.missed[0]}, which was"
-                f" acknowledged {1000 * one.behind_s:.0f} ms before",
-                (one.missed[0], one.operation),
-            )
-            for one in seen
-            if one.is_stale
-        ],
-    )
+    numbers = {f"with {mode}": found.reads for mode, found in by_mode(seen).items()}
+    breaches = [
+        Breach(
+            f"{told(read)} ({one.mode}) was answered {read.status} without write #{one.missed[0]},"
+            f" which was acknowledged {1000 * one.behind_s:.0f} ms before",
+            (one.missed[0], one.operation),
+        )
+        for one in seen
+        if one.is_stale
+        for read in [operations[one.operation]]
+    ]
+    remark = f"only until a disk was lost at {until_s:.1f} s" if lost_s else ""
+    return RULE.judge(trial, len(seen), numbers, breaches=breaches, remark=remark)

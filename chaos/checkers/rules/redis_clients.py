@@ -4,20 +4,21 @@ The last reads count as reads, so whatever is lost shows as a stale one. So does
 to an INCR. After a disk was lost, only the last reads are judged.
 """
 
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.commands import VERBS
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.rules.jobs import QUEUE
-from chaos.checkers.support.messages import Breach, at, counted, ruled, told
-from chaos.checkers.support.objects import Place, part, without
+from chaos.checkers.support.messages import at, told
+from chaos.checkers.support.objects import describe_unread, effective_writes, part, without
 from chaos.checkers.support.spans import before_loss
 
-RULE: Final = "Redis clients read every acknowledged write, and a lock has one winner"
+RULE: Final = Rule(
+    "Redis clients read every acknowledged write, and a lock has one winner", "read", is_safety=True
+)
 
 
 def keys_of(trial: Trial) -> Trial:
@@ -28,10 +29,7 @@ def keys_of(trial: Trial) -> Trial:
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare each read with the writes to its key that may have had an effect."""
-    writes: dict[Place, list[Operation]] = defaultdict(list)
-    for one in trial.operations:
-        if one.is_write and one.outcome is not Outcome.FAIL:
-            writes[one.place].append(one)
+    writes = effective_writes(trial)
     judged = (*before_loss(trial, trial.operations), *trial.last_reads)
     reads = [one for one in judged if one.outcome is Outcome.OK and one.shown is not None]
     breaches = [breach for read in reads for breach in of_read(read, writes.get(read.place, ()))]
@@ -44,17 +42,9 @@ def check(trial: Trial) -> RuleOutcome:
             said = f"{at(place)} was won by {' and '.join(one.client for one in winners)}"
             breaches.append(Breach(said, tuple(one.index for one in winners)))
     acknowledged = sum(one.outcome is Outcome.OK for some in writes.values() for one in some)
-    read_last = {read.place for read in trial.last_reads if read.outcome is Outcome.OK}
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=f"{counted(len(reads), 'read')} showed all of"
-        f" {counted(acknowledged, 'acknowledged write')};"
-        f" {counted(won, 'lock')} had one winner each",
-        breaches=breaches,
-        unknown=[f"{at(one)} was not read in the end" for one in sorted(writes.keys() - read_last)],
-    )
+    numbers = {"acknowledged_writes": acknowledged, "locks_won": won}
+    unknown = describe_unread(trial, writes)
+    return RULE.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
 
 
 def of_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]:

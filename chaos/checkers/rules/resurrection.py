@@ -8,13 +8,13 @@ removed it had an unknown outcome.
 from collections.abc import Iterator
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.messages import told
 from chaos.checkers.support.objects import ObjectHistory, histories, undumped
 
-RULE: Final = "no deleted or replaced value comes back"
+RULE: Final = Rule("no deleted or replaced value comes back", "replaced value", is_safety=True)
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -24,20 +24,10 @@ def check(trial: Trial) -> RuleOutcome:
     # A read may have shown a write that only a wiped disk had. Then the older value stays.
     is_shown_kept = not any(fault.kind == "wipe" for fault in trial.head.faults)
     gone = {one.place: _gone(one, is_shown_kept=is_shown_kept) for one in judged}
-    kept = (
-        f"in {counted(len(judged), 'key')}, {counted(sum(map(len, gone.values())), 'write')} had"
-        " been replaced or deleted, and none of these is stored in the end"
-    )
-    if left_out := len(objects) - len(judged):
-        kept += f"; left out: {counted(left_out, 'key')} whose replicas differ"
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=kept,
-        breaches=[breach for one in judged for breach in _back(one, gone[one.place])],
-        unknown=undumped(objects),
-    )
+    numbers = {"keys": len(judged), "keys_left_out": len(objects) - len(judged)}
+    breaches = [breach for one in judged for breach in _back(one, gone[one.place])]
+    count = sum(map(len, gone.values()))
+    return RULE.judge(trial, count, numbers, breaches=breaches, unknown=undumped(objects))
 
 
 def _gone(one: ObjectHistory, *, is_shown_kept: bool) -> frozenset[int]:

@@ -15,20 +15,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.support.messages import Breach, counted, ruled, told
-from chaos.checkers.support.missed_writes import (
-    Replaced,
-    acknowledged,
-    by_object,
-    is_read,
-    replaced,
-)
+from chaos.checkers.support.messages import told
+from chaos.checkers.support.missed_writes import Replaced, acknowledged, is_read, replaced
+from chaos.checkers.support.objects import by_object
 from chaos.checkers.support.spans import before_loss
 
-RULE: Final = "a read with a token is not behind what its client wrote or read"
+RULE: Final = Rule(
+    "a read with a token is not behind what its client wrote or read", "read", is_safety=True
+)
 
 
 class Guarantee(enum.StrEnum):
@@ -65,17 +62,12 @@ def check(trial: Trial) -> RuleOutcome:
     modes = {mode.name for mode in trial.head.modes if mode.token}
     own = [op for op in trial.operations if op.mode in modes]
     reads = {op.index: op for op in before_loss(trial, filter(is_read, own))}
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=f"none of {counted(len(reads), 'read')} with a token was behind",
-        breaches=[
-            Breach(f"{told(reads[read])} lacks write #{missed[0]} ({broken})", (missed[0], read))
-            for broken, _, read, missed in sessions(own, trial.head.modes).violations
-            if read in reads
-        ],
-    )
+    breaches = [
+        Breach(f"{told(reads[read])} lacks write #{missed[0]} ({broken})", (missed[0], read))
+        for broken, _, read, missed in sessions(own, trial.head.modes).violations
+        if read in reads
+    ]
+    return RULE.judge(trial, len(reads), breaches=breaches)
 
 
 def sessions(operations: Iterable[Operation], modes: Sequence[ConsistencyMode]) -> Sessions:

@@ -10,13 +10,13 @@ deletes, and what all deletes replaced must be gone.
 from collections.abc import Iterator
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, Trial
-from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.messages import at, counted, told
 from chaos.checkers.support.objects import ObjectHistory, histories, undumped
 
-RULE: Final = "siblings are exactly the writes that nobody replaced"
+RULE: Final = Rule("siblings are exactly the writes that nobody replaced", "key", is_safety=True)
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -24,31 +24,17 @@ def check(trial: Trial) -> RuleOutcome:
     objects = histories(trial, Conflicts.SIBLINGS)
     judged = [one for one in objects if one.ending.is_settled]
     most = max((len(one.ending.texts) for one in judged), default=0)
-    kept = (
-        f"{counted(len(judged), 'key')} ended with exactly the values that nobody had replaced,"
-        f" at most {most} for a key"
-    )
-    if left_out := len(objects) - len(judged):
-        kept += f"; left out: {counted(left_out, 'key')} whose replicas differ"
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=kept,
-        breaches=[breach for one in judged for breach in _wrong(one)],
-        unknown=undumped(objects),
-    )
+    numbers = {"most_siblings": most, "keys_left_out": len(objects) - len(judged)}
+    breaches = [breach for one in judged for breach in _wrong(one)]
+    return RULE.judge(trial, len(judged), numbers, breaches=breaches, unknown=undumped(objects))
 
 
 def _wrong(one: ObjectHistory) -> Iterator[Breach]:
     yield from _missing(one)
     yield from _surplus(one)
-    if one.ending.tombstones > len(one.deletes):
-        yield Breach(
-            f"{at(one.place)} has {counted(one.ending.tombstones, 'tombstone')} of"
-            f" {counted(len(one.deletes), 'delete')}",
-            place=one.place,
-        )
+    if (tombstones := one.ending.tombstones) > len(one.deletes):
+        said = f"{counted(tombstones, 'tombstone')} of {counted(len(one.deletes), 'delete')}"
+        yield Breach(f"{at(one.place)} has {said}", place=one.place, kind="tombstones")
 
 
 def _missing(one: ObjectHistory) -> Iterator[Breach]:
@@ -57,10 +43,8 @@ def _missing(one: ObjectHistory) -> Iterator[Breach]:
     replaced = one.causality.possibly_below(stored | acked | set(one.deletes))
     for write in one.acked:
         if write.action is Action.PUT and write.index not in stored | replaced:
-            yield Breach(
-                f"{told(write)} is missing in the end, though nobody replaced it",
-                (write.index,),
-            )
+            said = f"{told(write)} is missing in the end, though nobody replaced it"
+            yield Breach(said, (write.index,), kind="missing")
 
 
 def _surplus(one: ObjectHistory) -> Iterator[Breach]:
@@ -73,12 +57,12 @@ def _surplus(one: ObjectHistory) -> Iterator[Breach]:
         replaced |= order.certainly_below_all(one.deletes)
     for text, of_text in writers.items():
         if of_text and replaced.issuperset(of_text):
-            write = one.operation(of_text[0])
-            yield Breach(
-                f"{told(write)} is still a sibling in the end, though it was replaced", of_text
-            )
+            said = f"{told(one.operation(of_text[0]))} is still a sibling in the end"
+            yield Breach(f"{said}, though it was replaced", of_text, kind="replaced")
         elif not of_text:
             failed = one.causality.writers_of(text)
             who = told(one.operation(failed[0])) if failed else repr(text[:60])
-            why = "was refused" if failed else "was written by nobody"
-            yield Breach(f"{who} is in {at(one.place)}, but {why}", failed, one.place)
+            kind = "refused" if failed else "unwritten"
+            yield Breach(
+                f"{who} is in {at(one.place)}, but was {kind}", failed, one.place, kind=kind
+            )

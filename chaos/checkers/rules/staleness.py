@@ -12,18 +12,17 @@ from dataclasses import dataclass
 from statistics import median_low
 from typing import NamedTuple
 
-from chaos.checkers.findings import Measurement
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Operation, Trial
+from chaos.checkers.recordings.recording import Operation
 from chaos.checkers.support.memo import kept
 from chaos.checkers.support.missed_writes import (
     Replaced,
     ReplacedByTheLast,
     acknowledged,
-    by_object,
     is_read,
     replaced,
 )
+from chaos.checkers.support.objects import by_object
 
 
 class ReadCheck(NamedTuple):
@@ -161,13 +160,3 @@ def by_mode(seen: Iterable[ReadCheck]) -> dict[str, Staleness]:
     for read_check in seen:
         groups[read_check.mode].append(read_check)
     return {mode: staleness(groups[mode]) for mode in sorted(groups)}
-
-
-def figures(trial: Trial) -> tuple[Measurement, ...]:
-    """For each mode, the percentage of a trial's reads that were stale."""
-    return tuple(
-        Measurement(
-            label=f"stale reads, {mode}", measured=found.percent, unit="%", trial=trial.name
-        )
-        for mode, found in by_mode(read_checks(trial.operations, trial.head.modes)).items()
-    )

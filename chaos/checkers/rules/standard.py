@@ -1,6 +1,6 @@
 """The rules that hold for every trial, whatever was broken in it."""
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.expiry import RIVAL_TTLS, WRITTEN
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial

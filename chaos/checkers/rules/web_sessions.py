@@ -2,11 +2,12 @@
 
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.messages import told
+from chaos.checkers.support.objects import describe_unread
 
-RULE: Final = "no session is lost, and a logout holds"
+RULE: Final = Rule("no session is lost, and a logout holds", "login", is_safety=True)
 
 
 def acknowledged(trial: Trial, action: Action) -> list[Operation]:
@@ -36,18 +37,10 @@ def check(trial: Trial) -> RuleOutcome:
         for one in logouts
         if one.place in shown
     ]
-    return ruled(
-        RULE,
-        trial,
-        is_safety=True,
-        kept=f"{counted(len(logins), 'login')} and {counted(len(logouts), 'logout')} hold",
-        breaches=breaches,
-        unknown=unread(trial),
-    )
+    numbers = {"logouts": len(logouts)}
+    return RULE.judge(trial, len(logins), numbers, breaches=breaches, unknown=unread(trial))
 
 
 def unread(trial: Trial) -> list[str]:
     """The sessions of which nothing can be said."""
-    read = {one.place for one in trial.last_reads if one.outcome is Outcome.OK}
-    logins = acknowledged(trial, Action.PUT)
-    return [f"{one.key} was not read in the end" for one in logins if one.place not in read]
+    return describe_unread(trial, (one.place for one in acknowledged(trial, Action.PUT)))

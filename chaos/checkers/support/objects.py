@@ -152,6 +152,19 @@ def by_object(operations: Iterable[Operation]) -> dict[Place, list[Operation]]:
     return {place: objects[place] for place in sorted(objects)}
 
 
+def effective_writes(trial: Trial) -> dict[Place, list[Operation]]:
+    """The writes of each key that may have had an effect."""
+    return by_object(
+        op for op in trial.operations if op.is_write and op.outcome is not Outcome.FAIL
+    )
+
+
+def describe_unread(trial: Trial, places: Iterable[Place]) -> list[str]:
+    """Which of these keys cannot be judged, because none of their last reads was answered."""
+    answered = {read.place for read in trial.last_reads if read.outcome is Outcome.OK}
+    return [f"{at(place)} was not read in the end" for place in sorted({*places} - answered)]
+
+
 @kept
 def placements(trial: Trial) -> Mapping[Place, Placement]:
     """Where each key belongs."""

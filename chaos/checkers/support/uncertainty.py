@@ -40,7 +40,7 @@ def share_of(outcomes: Iterable[tuple[Hashable, bool]]) -> Share:
     quantile = _student_t_quantile(keys - 1)
     # Keys that were not sampled may behave differently, even if the sample shows no variance.
     # `unseen` is an upper bound for their fraction.
-    _, unseen = _wilson_interval(
+    _, unseen = wilson_interval(
         0.0, count**2 / sum(total**2 for total in totals.values()), quantile
     )
     low, high = min(share, 1 - unseen), max(share, unseen)
@@ -49,8 +49,8 @@ def share_of(outcomes: Iterable[tuple[Hashable, bool]]) -> Share:
         variance = residuals / count**2 * keys / (keys - 1)
         effective = min(count, share * (1 - share) / variance) if variance else count
         half_step = 0.5 / effective  # the correction for continuity
-        low = min(low, _wilson_interval(max(0.0, share - half_step), effective, quantile)[0])
-        high = max(high, _wilson_interval(min(1.0, share + half_step), effective, quantile)[1])
+        low = min(low, wilson_interval(max(0.0, share - half_step), effective, quantile)[0])
+        high = max(high, wilson_interval(min(1.0, share + half_step), effective, quantile)[1])
     return Share(100 * share, (100 * low, 100 * high))
 
 
@@ -60,7 +60,8 @@ def _student_t_quantile(degrees: int) -> float:
     return _Z + (_Z**3 + _Z) / (4 * degrees) + second
 
 
-def _wilson_interval(share: float, count: float, quantile: float) -> tuple[float, float]:
+def wilson_interval(share: float, count: float, quantile: float = _Z) -> tuple[float, float]:
+    """The confidence interval of a fraction of `count` independent cases."""
     added = quantile**2 / count
     middle = (share + added / 2) / (1 + added)
     half = sqrt(added * share * (1 - share) + added**2 / 4) / (1 + added)

@@ -1,13 +1,14 @@
 """E0: nothing is broken; what the lab itself costs."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
-from chaos.checkers.findings import Findings, Measurement, Table
+from chaos.checkers.findings import Finding, Measurement, Table, observe
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Recording
-from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.availability import percent_ok, quantile_ms
+from chaos.checkers.recordings.recording import Action, Trial
+from chaos.experiments.experiment import Experiment, all_trials
+from chaos.experiments.measurements.availability import quantile_ms
 from chaos.experiments.trial.plan import TrialPlan, in_each
+from chaos.report.times import percent_ok
 from chaos.workloads.bulk import Bulk
 from chaos.workloads.claims import Claims
 from chaos.workloads.registers import Registers
@@ -16,6 +17,38 @@ from chaos.workloads.set_add import SetAdd
 QUORUM = ConsistencyMode(r=2, w=2, sloppy=True)
 
 MESH, DIRECT = "mesh", "direct"
+
+
+@all_trials
+def measure_proxy_costs(trials: Sequence[Trial]) -> Iterator[Finding]:
+    """What was answered, and how soon, with the proxies and without them."""
+    answered = {trial.name: percent_ok(trial.operations) for trial in trials}
+    for name, share in answered.items():
+        yield Measurement("requests_answered_percent", share, 100.0, 0.5, name)
+
+    def took(action: Action, share: float) -> dict[str, float | None]:
+        timed = {
+            t.name: [o for o in t.operations if o.action is action and not o.note] for t in trials
+        }
+        names = {"with_proxies_ms": MESH, "without_ms": DIRECT}
+        return {column: quantile_ms(timed[name], share) for column, name in names.items()}
+
+    yield observe(
+        "In each trial, {answered_percent} or more of requests were answered. The median write took"
+        " {with_proxies_ms} through the proxies and {without_ms} without them.",
+        answered_percent=min(share or 0 for share in answered.values()),
+        **took(Action.PUT, 0.5),
+    )
+    yield Table(
+        "What the proxies cost",
+        "From when a request was due until its answer. Both trials ran on this machine, one after"
+        " the other.",
+        [
+            {"": f"{kind}, p{100 * share:.0f}", **took(action, share)}
+            for kind, action in (("read", Action.GET), ("write", Action.PUT))
+            for share in (0.5, 0.99)
+        ],
+    )
 
 
 class Baseline(Experiment):
@@ -34,6 +67,7 @@ class Baseline(Experiment):
         " how busy the machine is, so it is measured and not predicted."
     )
     calm_trials = frozenset({MESH, DIRECT})
+    expect = (measure_proxy_costs,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         load = (
@@ -56,34 +90,4 @@ class Baseline(Experiment):
                 (MESH, "through the proxies", ()),
                 (DIRECT, "without the proxies, after some thousand writes", bulk),
             )
-        )
-
-    def conclude(self, recording: Recording) -> Findings:
-        trials = {trial.name: trial for trial in recording.trials}
-        answered = tuple(
-            Measurement("requests answered", percent_ok(trial.operations), "%", 100.0, 0.5, name)
-            for name, trial in trials.items()
-        )
-
-        def took(name: str, action: Action, share: float) -> str:
-            own = (op for op in trials[name].operations if op.action is action and not op.note)
-            return f"{quantile_ms(own, share) or 0:.1f}"
-
-        table = Table.of(
-            "What the proxies cost",
-            "Milliseconds from when a request was due until its answer. Both trials ran on this"
-            " machine, one after the other.",
-            (
-                {"": f"{kind}, p{100 * share:.0f}", "with proxies": took(MESH, action, share)}
-                | {"without": took(DIRECT, action, share)}
-                for kind, action in (("read", Action.GET), ("write", Action.PUT))
-                for share in (0.5, 0.99)
-            ),
-        )
-        return Findings(
-            observed=f"In each trial, {min(one.measured or 0 for one in answered):.1f} % or more"
-            f" of requests were answered. The median write took {took(MESH, Action.PUT, 0.5)} ms"
-            f" through the proxies and {took(DIRECT, Action.PUT, 0.5)} ms without them.",
-            figures=answered,
-            tables=(table,),
         )

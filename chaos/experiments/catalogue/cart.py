@@ -3,12 +3,13 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Findings, Lanes, Measurement, RuleOutcome
+from chaos.checkers.findings import Finding, Lanes, measure, observe
+from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import broken
-from chaos.checkers.support.messages import Breach, at, counted, ruled, told
-from chaos.checkers.support.missed_writes import by_object
+from chaos.checkers.support.messages import at, told
+from chaos.checkers.support.objects import by_object
 from chaos.experiments.catalogue.half_split import halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.additions import called, left, lost_figure
@@ -28,8 +29,16 @@ RATE_HZ: Final = 40.0
 """Of all clients together, for each mode."""
 
 
-KEPT: Final = "with siblings no item that was put in is lost"
-EXPLAINED: Final = "an item comes back only from a cart that did not know of its removal"
+KEPT: Final = Rule("with siblings no item that was put in is lost", "added item", needs_cases=True)
+EXPLAINED: Final = Rule(
+    "an item comes back only from a cart that did not know of its removal",
+    "removed item",
+    needs_cases=True,
+)
+_OBSERVED: Final = (
+    "With {mode}, {lost} of {added} added items were lost, and {back} of {removed} removed"
+    " ones came back."
+)
 
 
 class Carts(NamedTuple):
@@ -52,20 +61,27 @@ Found = Mapping[ConsistencyMode, Carts]
 
 
 @each_trial
-def what_became_of_items(trial: Trial) -> Findings:
+def what_became_of_items(trial: Trial) -> Iterator[Finding]:
     """Items that were lost, and items that came back."""
     found = {mode: _carts(trial, mode) for mode in trial.head.modes}
     kept = [carts for mode, carts in found.items() if mode.conflicts is Conflicts.SIBLINGS]
-    sloppy, last = found[SLOPPY], found[LAST]
-    return Findings(
-        observed=f"Sloppy with siblings: of {sloppy.added} items put in, {len(sloppy.lost)} were"
-        f" lost, and of {sloppy.removed} taken out, {sloppy.back} came back. Last write wins lost"
-        f" {len(last.lost)} of {last.added}; {last.back} of {last.removed} taken out came back.",
-        rules=(_kept(trial, kept), _explained(trial, kept)),
-        figures=tuple(figure for each in found.items() for figure in _figures(*each)),
-        availability=availability([trial]),
-        lanes=tuple(_lanes(trial, found)),
-    )
+    lost = [breach for carts in kept for breach in carts.lost]
+    yield KEPT.judge(trial, sum(carts.added for carts in kept), breaches=lost)
+    back, removed = [one for of in kept for one in of.returned], sum(of.removed for of in kept)
+    breaches = [
+        Breach(f"item {one.item} is back after {told(one.removal)}", (one.removal.index,))
+        for one in back
+        if one.keeper is None
+    ]
+    yield EXPLAINED.judge(trial, removed, {"came_back": len(back)}, breaches=breaches)
+    for mode, of in found.items():
+        name, lost_percent = called(mode), percent(len(of.lost), of.added)
+        yield lost_figure("items_lost_percent", name, mode, lost_percent)
+        yield from measure(name, removed_items_that_came_back_percent=percent(of.back, of.removed))
+        if mode != STRICT:
+            counts = {"added": of.added, "lost": len(of.lost), "removed": of.removed}
+            yield observe(_OBSERVED, mode=name, back=of.back, **counts)
+    yield from (*availability([trial]), *_lanes(trial, found))
 
 
 class CartSplit(Experiment):
@@ -117,42 +133,6 @@ def _carts(trial: Trial, mode: ConsistencyMode) -> Carts:
     )
 
 
-def _kept(trial: Trial, found: Sequence[Carts]) -> RuleOutcome:
-    added = sum(carts.added for carts in found)
-    return ruled(
-        KEPT,
-        trial,
-        kept=f"all {counted(added, 'acknowledged item')} are in their carts, or were taken out",
-        breaches=[breach for carts in found for breach in carts.lost],
-        unknown=[] if added else ["nothing was put into any cart"],
-    )
-
-
-def _explained(trial: Trial, found: Sequence[Carts]) -> RuleOutcome:
-    back = [one for carts in found for one in carts.returned]
-    removed = sum(carts.removed for carts in found)
-    return ruled(
-        EXPLAINED,
-        trial,
-        kept=f"of {counted(removed, 'item')} taken out {len(back)} came back, each from a cart"
-        " that was written without knowing of the removal",
-        broken="came back although no concurrent cart had them",
-        breaches=[
-            Breach(f"item {one.item}, taken out by {told(one.removal)}", (one.removal.index,))
-            for one in back
-            if one.keeper is None
-        ],
-        unknown=[] if removed else ["nothing was taken out of any cart"],
-    )
-
-
-def _figures(mode: ConsistencyMode, of: Carts) -> Iterator[Measurement]:
-    yield lost_figure(f"items lost, {called(mode)}", mode, percent(len(of.lost), of.added))
-    yield Measurement(
-        f"removed items that came back, {called(mode)}", percent(of.back, of.removed), "%"
-    )
-
-
 def _is_across(trial: Trial, one: Return) -> bool:
     """Whether it was removed on one side of the split and kept on the other."""
     is_apart = one.keeper is not None and one.keeper.side != one.removal.side
@@ -175,7 +155,7 @@ def _lanes(trial: Trial, found: Found) -> Iterator[Lanes]:
         yield Lanes(
             trial=trial.name,
             title=f"How item {one.item} came back into cart {removal.key}",
-            said=f"{removal.client} took item {one.item} out (#{removal.index}), on side"
+            description=f"{removal.client} took item {one.item} out (#{removal.index}), on side"
             f" {removal.side} of the split. {keeper.client} on side {keeper.side} wrote the cart"
             f" with it (#{keeper.index}): neither knew of the other, so both carts were kept."
             f" #{joined.index} of {joined.client} was shown both, and their union has the item.",

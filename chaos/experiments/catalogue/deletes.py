@@ -1,26 +1,19 @@
 """E12: a key that is deleted while a primary is down does not come back with it."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.findings import Finding, Measurement, observe
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.counters import rise
-from chaos.checkers.support.messages import counted
 from chaos.clusters.host.waiting import until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements import tombstones
 from chaos.experiments.measurements.node_counters import none_held
-from chaos.experiments.measurements.tombstones import (
-    BURIED,
-    FORGOTTEN,
-    FORGOTTEN_S_MAX,
-    MISSING,
-    TORN,
-)
+from chaos.experiments.measurements.tombstones import BURIED, FORGOTTEN, FORGOTTEN_S_MAX, MISSING
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
@@ -42,22 +35,21 @@ SETTLING_S: Final = 2 * 1.1 * (3 * STRAGGLERS_S_MAX + 1.0)
 
 
 @each_trial
-def none_comes_back(trial: Trial) -> Findings:
+def none_comes_back(trial: Trial) -> Iterator[Finding]:
     """What reads of deleted keys showed, and when the tombstones were collected."""
-    reads, after_s = tombstones.reads_after_deletion(trial), tombstones.forgotten_after_s(trial)
+    after_s, expected = tombstones.forgotten_after_s(trial), len(tombstones.without_value(trial))
+    yield from tombstones.rules(trial)
+    yield Measurement("from_the_healing_until_the_last_tombstone_was_gone_s", after_s)
+    yield Measurement("tombstones_collected", rise(trial, COLLECTED), predicted=expected)
+    yield Measurement("tombstones_kept_while_a_primary_was_dead", trial.head.figures.get(BURIED))
     took = "Tombstones were still left" if after_s is None else "The last tombstone was gone"
-    collected, expected = rise(trial, COLLECTED), len(tombstones.without_value(trial))
-    return Findings(
-        observed=f"{counted(len(tombstones.deleted_places(trial)), 'key')} were deleted while a"
-        f" node was dead or cut off. {len(tombstones.shown_again(trial))} of"
-        f" {counted(len(reads), 'later read')} showed a value that had to be gone. {took}"
-        f" {FORGOTTEN_S_MAX if after_s is None else after_s:.1f} s after the split was healed.",
-        rules=tombstones.rules(trial),
-        figures=(
-            Measurement("from the healing until the last tombstone was gone", after_s, "s"),
-            Measurement("tombstones collected", collected, predicted=expected),
-            Measurement(BURIED, trial.head.figures.get(BURIED)),
-        ),
+    yield observe(
+        "{deleted:key} were deleted while a node was dead or cut off. {shown_again} of {reads:later"
+        " read} showed a value that had to be gone. " + took + " {after_s} after the healing.",
+        deleted=len(tombstones.deleted_places(trial)),
+        shown_again=len(tombstones.shown_again(trial)),
+        reads=len(tombstones.reads_after_deletion(trial)),
+        after_s=FORGOTTEN_S_MAX if after_s is None else after_s,
     )
 
 
@@ -110,7 +102,7 @@ class Deletes(Experiment):
 
     async def perform(self, stage: TrialContext) -> None:
         primary, alone = (str(stage.plan.parameters[name]) for name in ("primary", "alone"))
-        quorums, torn = [Doomed(STRICT), Doomed(SLOPPY)], Doomed(ONE, name=TORN)
+        quorums, torn = [Doomed(STRICT), Doomed(SLOPPY)], Doomed(ONE, name=tombstones.TORN)
         await stage.prepare(*quorums, torn)
         reads = [Traffic(workload=each, rate_hz=40, clients=READERS) for each in quorums]
         async with stage.load(*reads):

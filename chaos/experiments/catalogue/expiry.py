@@ -1,13 +1,13 @@
 """E31: values expire while one clock is wrong and a node is away for longer than their TTL."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Findings
+from chaos.checkers.findings import Finding, observe
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.expiry import EARLY, LATE, TTL_S
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Outcome, Trial
-from chaos.checkers.support.messages import counted, stated
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
@@ -17,17 +17,19 @@ from chaos.workloads.expiring import Expiring
 WRONG, AWAY = NODES[0], NODES[-1]
 OFF_S: Final = 3600.0
 
-ASKED: Final = "the wrong clock was asked before and after an expiry"
+ASKED: Final = Rule("the wrong clock was asked before and after an expiry")
 
 
 @each_trial
-def asked_in_time(trial: Trial) -> Findings:
+def asked_in_time(trial: Trial) -> Iterator[Finding]:
     """Without such reads, the rule on TTLs proves nothing about that clock."""
     notes = [op.note for op in trial.operations if op.outcome is Outcome.OK and op.node == WRONG]
-    early, late = notes.count(EARLY), notes.count(LATE)
-    said = f"{WRONG} answered {counted(early, 'read')} before a value expired and {late} afterwards"
-    rule = stated(ASKED, trial, said, unknown="" if early and late else f"too few reads: {said}")
-    return Findings(observed=f"{said}.", rules=(rule,))
+    counts = {"reads_before": notes.count(EARLY), "reads_afterwards": notes.count(LATE)}
+    yield ASKED.judge(
+        trial, numbers=counts, unknown="" if all(counts.values()) else "too few reads"
+    )
+    template = "{node} answered {reads_before:read} before an expiry, and {reads_afterwards} after."
+    yield observe(template, node=WRONG, **counts)
 
 
 class Expiry(Experiment):

@@ -4,21 +4,22 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.counters import HINTS_STORED, rise
-from chaos.checkers.support.messages import counted, stated
 from chaos.checkers.support.spans import extent
 from chaos.experiments.catalogue.half_split import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import all_up_s, percent_ok
+from chaos.experiments.measurements.availability import all_up_s
 from chaos.experiments.measurements.moves import by_phase
 from chaos.experiments.measurements.partitions import OPINIONS
 from chaos.experiments.trial.plan import TrialPlan, in_each
 from chaos.faults.links import PAST, CutKind
 from chaos.faults.schedule import ScheduledFault
+from chaos.report.times import percent_ok
 from chaos.workloads.registers import Registers
 
 MODES = (ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=2, sloppy=True))
@@ -41,11 +42,11 @@ CHANGES_MAX: Final = 4.0
 HINTS_MAX: Final = 3.0
 """For each write: one for each of its primaries. Retries must not add to them."""
 
-CALM: Final = "a flapping link causes no storm of dials, suspicions or hints"
+CALM: Final = Rule("a flapping link causes no storm of dials, suspicions or hints", "cut")
 
 
 @each_trial
-def no_storm(trial: Trial) -> Findings:
+def no_storm(trial: Trial) -> Iterator[Finding]:
     """Compare what the nodes did with what the cuts explain."""
     window = _flapping(trial)
     lasted_s = window.until_s - window.from_s
@@ -54,36 +55,31 @@ def no_storm(trial: Trial) -> Findings:
     dials, changes, hints = (
         rise(trial, names, *window) for names in (("peer_dials_total",), OPINIONS, HINTS_STORED)
     )
-    counts = {
-        "dials": (dials, DIALS_HZ_MAX * links * lasted_s),
-        "changes between up and down": (changes, CHANGES_MAX * links * cuts),
-        "hints stored": (hints, HINTS_MAX * writes),
+    counts = {"dials": dials, "changes": changes, "hints": hints}
+    limits = {
+        "dials_max": DIALS_HZ_MAX * links * lasted_s,
+        "changes_max": CHANGES_MAX * links * cuts,
+        "hints_max": HINTS_MAX * writes,
     }
-    said = ", ".join(f"{n:.0f} {name} (limit {most:.0f})" for name, (n, most) in counts.items())
-    rule = stated(
-        CALM,
-        trial,
-        f"{counted(cuts, 'cut')}, each of {counted(links, 'link')}, caused {said}",
-        holds=all(count <= most for count, most in counts.values()),
-        unknown="" if dials and changes else "the nodes counted no dials or no suspicions",
+    holds = all(count <= limits[f"{name}_max"] for name, count in counts.items())
+    unknown = "" if dials and changes else "the nodes counted no dials or no suspicions"
+    yield CALM.judge(trial, cuts, counts | limits, holds=holds, unknown=unknown)
+    yield from measure(
+        cuts=cuts,
+        dials_for_each_broken_link_hz=dials / links / lasted_s,
+        changes_between_up_and_down_for_each_link_and_cut=changes / links / cuts,
+        hints_stored_for_each_write=hints / max(writes, 1),
+        hints_stored_hz=hints / lasted_s,
     )
     afterwards = percent_ok(Window(window.until_s, trial.head.duration_s).of(trial))
-    return Findings(
-        observed=f"Links {PAST[CutKind(trial.head.cut)]} {counted(cuts, 'time')} in {lasted_s:.0f}"
-        f" s: {percent_ok(window.of(trial)) or 0:.0f} % of requests were answered, with {said}.",
-        rules=(rule,),
-        figures=(
-            Measurement("cuts", cuts),
-            Measurement("dials for each broken link", dials / links / lasted_s, "/s"),
-            Measurement(
-                "changes between up and down, for each link and cut", changes / links / cuts
-            ),
-            Measurement("hints stored, for each write", hints / max(writes, 1)),
-            Measurement("hints stored", hints / lasted_s, "/s"),
-            Measurement(
-                "answered once all nodes saw each other again", afterwards, "%", 100.0, 1.0
-            ),
-        ),
+    yield Measurement("answered_once_all_nodes_saw_each_other_again_percent", afterwards, 100, 1)
+    yield observe(
+        "Links {how} {cuts:time} in {lasted_s}: {answered_percent} of requests were answered, with"
+        " {dials:dial}, {changes:change} between up and down, and {hints:hint}.",
+        how=PAST[CutKind(trial.head.cut)],
+        lasted_s=lasted_s,
+        answered_percent=percent_ok(window.of(trial)),
+        **counts,
     )
 
 

@@ -1,28 +1,24 @@
 """E14: a node is paused for longer than it takes to suspect it, and then resumes."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Outcome, Placement, RecordedFault, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.messages import counted, stated
 from chaos.checkers.support.objects import placements
 from chaos.checkers.support.spans import core
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import (
-    ACTIONS,
-    all_up_s,
-    as_the_ring_says,
-    percent_ok,
-)
+from chaos.experiments.measurements.availability import ACTIONS, all_up_s, as_the_ring_says
 from chaos.experiments.measurements.moves import by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import after_detection
+from chaos.report.times import percent_ok
 from chaos.report.words import percent
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
@@ -41,24 +37,24 @@ PATIENCE_S: Final = 1.3
 
 TAKEN_IN_S_MAX: Final = 10.0
 
-TAKEN_IN: Final = "a node that resumes is seen as up again"
+TAKEN_IN: Final = Rule("a node that resumes is seen as up again")
 
 
 @each_trial
-def in_the_first_second(trial: Trial) -> Findings:
+def in_the_first_second(trial: Trial) -> Iterator[Finding]:
     """Before the node is suspected, only requests that do not need it are answered."""
     [pause] = trial.head.faults
     first = Window(pause.began.until_s, pause.began.until_s + FORGIVEN_S)
     reads, writes = (_waiting(trial, pause, first, action) for action in ACTIONS)
-    return Findings(
-        observed=f"In the first second of the pause the others answered {reads.measured or 0:.0f} %"
-        f" of reads and {writes.measured or 0:.0f} % of writes.",
-        figures=(reads, writes),
+    yield from (reads, writes)
+    yield observe(
+        "In the first second of the pause the others answered {answered_percent:of}.",
+        answered_percent={"reads": reads.measured, "writes": writes.measured},
     )
 
 
 @each_trial
-def what_comes_late(trial: Trial) -> Findings:
+def what_comes_late(trial: Trial) -> Iterator[Finding]:
     """Writes that got no answer during the pause, and appeared only after it."""
     [pause] = trial.head.faults
     paused = Window(pause.began.from_s, core(pause).until_s)
@@ -67,32 +63,26 @@ def what_comes_late(trial: Trial) -> Findings:
     seen |= {text for op in trial.operations for text in op.shown or ()}
     seen -= {t for op in trial.operations if op.returned_s < paused.until_s for t in op.shown or ()}
     late = sum(write.written in seen for write in unheard)
-    return Findings(
-        observed=f"{counted(len(unheard), 'write')} got no answer while {pause.targets[0]} was"
-        f" paused; {late} of them were first seen after it resumed.",
-        figures=(
-            Measurement("writes without an answer during the pause", len(unheard)),
-            Measurement("of these, seen only after it", late),
-        ),
+    yield from measure(writes_without_an_answer=len(unheard), writes_seen_only_afterwards=late)
+    yield observe(
+        "{writes_without_an_answer:write} got no answer while {node} was paused;"
+        " {writes_seen_only_afterwards} of them were first seen after it resumed.",
+        node=pause.targets[0],
     )
 
 
 @each_trial
-def taken_in_again(trial: Trial) -> Findings:
+def taken_in_again(trial: Trial) -> Iterator[Finding]:
     """All nodes see each other as up soon after the pause."""
     [pause] = trial.head.faults
     resumed_s = core(pause).until_s
     up_s = all_up_s(trial, resumed_s)
     after_s = None if up_s is None else up_s - resumed_s
-    when = "never again" if after_s is None else f"{after_s:.1f} s after the pause"
-    rule = stated(
-        TAKEN_IN,
-        trial,
-        f"all nodes saw each other as up {when}; the limit is {TAKEN_IN_S_MAX:g} s",
-        holds=after_s is not None and after_s <= TAKEN_IN_S_MAX,
-        unknown="" if pause.ended else "the node never resumed",
-    )
-    return Findings(rules=(rule,), figures=(Measurement("until all saw all as up", after_s, "s"),))
+    numbers = {"all_up_after_s": after_s, "limit_s": TAKEN_IN_S_MAX}
+    holds = after_s is not None and after_s <= TAKEN_IN_S_MAX
+    unknown = "" if pause.ended else "the node never resumed"
+    yield TAKEN_IN.judge(trial, numbers=numbers, holds=holds, unknown=unknown)
+    yield Measurement("until_all_saw_all_as_up_s", after_s)
 
 
 def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) -> Measurement:
@@ -105,8 +95,9 @@ def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) ->
         else is_read_without(frozen, placements(trial)[op.place], modes[op.mode])
         for op in asked
     )
-    label = f"{action}s answered in the first second, by other nodes"
-    return Measurement(label, percent_ok(asked), "%", percent(possible, len(asked)), tolerance=6.0)
+    name = f"{action}s_answered_in_the_first_second_percent"
+    predicted = percent(possible, len(asked))
+    return Measurement(name, percent_ok(asked), predicted, tolerance=6.0, group="by other nodes")
 
 
 def is_read_without(frozen: str, where: Placement, mode: ConsistencyMode) -> bool:

@@ -1,30 +1,30 @@
 """E24: a split is healed, and replicas are repaired while clients go on."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window, quiet
 from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, hints_held, rise
-from chaos.checkers.support.messages import Breach, counted, ruled, stated
 from chaos.clusters.host.waiting import until
 from chaos.experiments.catalogue.half_split import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import (
     TAIL_S,
     availability,
-    failures,
     load_end_s,
-    percent_ok,
     quantile_ms,
+    unanswered,
 )
 from chaos.experiments.measurements.moves import by_phase
 from chaos.experiments.measurements.node_counters import none_held
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.faults.links import CutKind
+from chaos.report.times import percent_ok
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import PRELOAD
 
@@ -46,42 +46,32 @@ TIMES_PROMISED: Final = 3.0
 ANSWERED_MIN: Final = 99.0
 LEFT_SHARE_MAX: Final = 0.02
 
-SERVED: Final = "clients are served while the cluster recovers"
-DRAINED: Final = "hints are delivered under load"
+SERVED: Final = Rule("clients are served while the cluster recovers", "request", needs_cases=True)
+DRAINED: Final = Rule("hints are delivered under load", "hint", needs_cases=True)
 
 
 @each_trial
-def clients_are_served(trial: Trial) -> Findings:
+def clients_are_served(trial: Trial) -> Iterator[Finding]:
     """What clients saw in the first seconds after the split, compared with the time before."""
     healed_s = trial.head.mark_s("healed") or 0.0
     storm = [*Window(healed_s, min(healed_s + STORM_S, load_end_s(trial) - TAIL_S)).of(trial)]
     calm = [op for op in quiet(trial).of(trial) if op.note != PRELOAD]
     before_ms, after_ms = quantile_ms(calm, 0.99), quantile_ms(storm, 0.99)
     times = after_ms / before_ms if before_ms and after_ms else None
-    answered = percent_ok(storm) or 0.0
-    said = f"{answered:.2f} % of {counted(len(storm), 'request')} after the healing were answered"
-    rule = ruled(
-        SERVED,
-        trial,
-        kept=said,
-        breaches=[Breach(said, failures(storm))] if storm and answered < ANSWERED_MIN else [],
-        unknown=[] if storm else ["no request was sent after the split"],
-    )
-    return Findings(
-        observed=f"{said}. Their p99 was {after_ms or 0:.0f} ms, and {before_ms or 0:.0f} ms before"
-        " the split.",
-        rules=(rule,),
-        figures=(
-            Measurement("p99 before the split", before_ms, "ms"),
-            Measurement(f"p99 in the {STORM_S:g} s after the split", after_ms, "ms"),
-            Measurement(f"ratio of the two (at most {TIMES_PROMISED:g} on an idle machine)", times),
-        ),
-        availability=availability([trial]),
+    numbers = {"answered_percent": percent_ok(storm)}
+    yield SERVED.judge(trial, len(storm), numbers, breaches=unanswered(storm, ANSWERED_MIN))
+    yield from measure(p99_before_the_split_ms=before_ms, p99_after_the_split_ms=after_ms)
+    yield from (Measurement("ratio_of_the_p99s", times), *availability([trial]))
+    yield observe(
+        "{answered_percent} of {requests:request} after the healing were answered. Their p99 was"
+        " {p99_after_the_split_ms}, and {p99_before_the_split_ms} before the split.",
+        requests=len(storm),
+        **numbers,
     )
 
 
 @each_trial
-def hints_drain(trial: Trial) -> Findings:
+def hints_drain(trial: Trial) -> Iterator[Finding]:
     """How fast hints and anti-entropy repaired the replicas while clients went on."""
     healed_s, end_s = trial.head.mark_s("healed") or 0.0, load_end_s(trial)
     whole = [one for one in trial.samples if len(one.nodes) == len(trial.head.nodes)]
@@ -93,19 +83,16 @@ def hints_drain(trial: Trial) -> Findings:
     drained = [one.at_s for one in whole if hints_held(one) <= LEFT_SHARE_MAX * held]
     after_s = next((at_s - healed_s for at_s in drained if healed_s <= at_s <= end_s), None)
     took_s = end_s - healed_s if after_s is None else after_s
-    said = f"of {held:.0f} hints {held_at(healed_s + took_s + 1e-6):.0f} were left {took_s:.1f} s"
-    said += " after the split was healed"
-    unknown = "" if held else "no hint was held when the split was healed"
+    numbers = {"left": held_at(healed_s + took_s + 1e-6), "after_s": took_s}
+    yield DRAINED.judge(trial, int(held), numbers, holds=after_s is not None)
     seconds = [Window(healed_s + n, healed_s + n + 1) for n in range(int(end_s - healed_s))]
     most = max((rise(trial, (*HINTS_DELIVERED, *MENDED), *one) for one in seconds), default=0.0)
-    return Findings(
-        observed=f"{said.capitalize()}; up to {most:.0f} keys a second were repaired.",
-        rules=(stated(DRAINED, trial, said, holds=after_s is not None, unknown=unknown),),
-        figures=(
-            Measurement("hints held when it was healed", held),
-            Measurement("until they were delivered", after_s, "s"),
-            Measurement("keys repaired in a second, at most", most),
-        ),
+    yield from measure(hints_held_at_the_healing=held, until_they_were_delivered_s=after_s)
+    yield Measurement("most_keys_repaired_in_a_second", most)
+    yield observe(
+        "Of {hints_held_at_the_healing:hint}, {left} were left {after_s} after the healing; up to"
+        " {most_keys_repaired_in_a_second:key} a second were repaired.",
+        **numbers,
     )
 
 

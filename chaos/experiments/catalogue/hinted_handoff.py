@@ -1,16 +1,16 @@
 """E10: hints alone bring a node up to date, even if a node that holds them crashes."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.predictions.availability import without
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import RecordedFault, Trial
 from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, READ_REPAIRS, hints_held, rise
-from chaos.checkers.support.messages import stated
 from chaos.checkers.support.missed_writes import acknowledged
 from chaos.checkers.support.objects import Place, placements
 from chaos.clusters.host.waiting import until
@@ -18,7 +18,6 @@ from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import (
     asked_everywhere,
     availability,
-    availability_in_words,
 )
 from chaos.experiments.measurements.node_counters import held, none_held
 from chaos.experiments.trial.context import Traffic, TrialContext
@@ -37,13 +36,13 @@ DELIVERED_S_MAX: Final = 15.0
 
 LEFT: Final = "hints left while their holder was not the one that was dead"
 
-SURVIVE: Final = "hints survive a crash of the node that holds them"
-ALONE: Final = "only hints repaired replicas"
-AT_ONCE: Final = "a node delivers its hints while another holder is down"
+SURVIVE: Final = Rule("hints survive a crash of the node that holds them", "hint", needs_cases=True)
+ALONE: Final = Rule("only hints repaired replicas")
+AT_ONCE: Final = Rule("a node delivers its hints while another holder is down")
 
 
 @each_trial
-def hints_suffice(trial: Trial) -> Findings:
+def hints_suffice(trial: Trial) -> Iterator[Finding]:
     """What became of the hints for the dead primary, and of those on the node that crashed."""
     hang, primary, crash = trial.head.faults
     [dead], [holder] = primary.targets, crash.targets
@@ -51,37 +50,32 @@ def hints_suffice(trial: Trial) -> Findings:
     hinted = hints_held(before[-1]) if before else 0.0
     kept, delivered = _kept_by(trial, crash)
     expected, hints = len(_to_be_hinted(trial, hang)), trial.head.hints
-    exchanged, repaired = rise(trial, MENDED), rise(trial, READ_REPAIRS)
-    helped = f"anti-entropy repaired {exchanged:.0f} keys, and read repair {repaired:.0f}"
     left, after_s = trial.head.figures.get(LEFT), trial.head.converged_after_s
-    waiting = f"while {holder} was dead, the other nodes left {left or 0:.0f} hints undelivered"
-    survived = f"{holder} held {kept:.0f} hints when it was killed, and delivered {delivered:.0f}"
-    uncounted = "the hints that were left were not counted" if left is None else ""
-    none_kept = "" if kept else f"{holder} held no hint when it was killed"
     rows = availability([trial], without([dead]))
-    took = "did not converge" if after_s is None else f"converged {after_s:.1f} s after its restart"
-    return Findings(
-        observed=f"{availability_in_words(rows)} {hinted:.0f} hints were held for {dead} when"
-        f" the load ended; {hints['delivered']} were delivered in the whole trial. {survived}. The"
-        f" replicas {took}.",
-        rules=(
-            asked_everywhere(trial, rows),
-            stated(ALONE, trial, helped, unknown=helped if exchanged + repaired else ""),
-            stated(AT_ONCE, trial, waiting, holds=not left, unknown=uncounted),
-            stated(SURVIVE, trial, survived, holds=delivered == kept, unknown=none_kept),
-        ),
-        figures=(
-            Measurement(
-                "hints held when the load ended", hinted, "", expected, max(2.0, 0.02 * expected)
-            ),
-            Measurement("hints stored in the whole trial", hints["stored"]),
-            Measurement("of these, delivered", hints["delivered"]),
-            Measurement("of these, merged into a later hint for the same key", hints["superseded"]),
-            Measurement(f"hints that {holder} held when it died", kept),
-            Measurement("until replicas converged, once all nodes were back", after_s, "s"),
-        ),
-        availability=rows,
+    yield from (*rows, asked_everywhere(trial, rows))
+    helped = {"by_anti_entropy": rise(trial, MENDED), "by_read_repair": rise(trial, READ_REPAIRS)}
+    yield ALONE.judge(trial, numbers=helped, unknown="others helped" * any(helped.values()))
+    uncounted = "the hints that were left were not counted" if left is None else ""
+    yield AT_ONCE.judge(trial, numbers={"undelivered": left}, holds=not left, unknown=uncounted)
+    yield SURVIVE.judge(trial, int(kept), {"delivered": delivered}, holds=delivered == kept)
+    yield Measurement("hints_held_when_the_load_ended", hinted, expected, max(2.0, 0.02 * expected))
+    yield from measure(
+        hints_stored=hints["stored"],
+        hints_delivered=hints["delivered"],
+        hints_merged_into_later_ones=hints["superseded"],
+        hints_on_the_killed_holder=kept,
+        until_replicas_converged_s=after_s,
     )
+    yield observe(
+        "{availability} {hints_held_when_the_load_ended:hint} were held for {dead} when the load"
+        " ended; {hints_delivered} were delivered in the whole trial. {holder} held"
+        " {hints_on_the_killed_holder} when it was killed, and delivered {survived}.",
+        dead=dead,
+        holder=holder,
+        survived=delivered,
+    )
+    took = "did not converge" if after_s is None else "converged in {until_replicas_converged_s}"
+    yield observe(f"The replicas {took}.")
 
 
 class HintedHandoff(Experiment):

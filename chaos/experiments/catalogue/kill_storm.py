@@ -1,25 +1,26 @@
 """E15: every node is killed in turn, then two at once, then all."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
 from statistics import median
 from typing import Final
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.predictions.availability import without
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
-from chaos.checkers.support.messages import Breach, counted, ruled
 from chaos.checkers.support.missed_writes import acknowledged
 from chaos.checkers.support.spans import core, extent
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import asked_everywhere, availability, percent_ok
+from chaos.experiments.measurements.availability import asked_everywhere, availability
 from chaos.experiments.measurements.moves import by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
+from chaos.report.times import percent_ok
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 
@@ -34,42 +35,36 @@ TURN_S: Final = 2.8
 RECOVERS_S_MAX: Final = 20.0
 """From the start of the process until it serves; about one second on an idle machine."""
 
-RECOVERS: Final = "every node that was killed serves again"
+RECOVERS: Final = Rule("every node that was killed serves again", "kill")
 
 
 @each_trial
-def all_come_back(trial: Trial) -> Findings:
+def all_come_back(trial: Trial) -> Iterator[Finding]:
     """How soon each node served again, and what the others answered meanwhile."""
     kills, acked = trial.head.faults, len(acknowledged(trial.operations))
     back_s = [_back_after_s(kill) for kill in kills]
     served = percent_ok(op for kill in kills[: len(NODES)] for op in _of_the_living(trial, kill))
-    rule = ruled(
-        RECOVERS,
-        trial,
-        kept=f"after each of {len(kills)} kills the node served again within {max(back_s):.1f} s of"
-        f" its start; the limit is {RECOVERS_S_MAX:g} s",
-        breaches=[
-            Breach(f"{kill.said} at {kill.began.from_s:.1f} s, served again after {after_s:.1f} s")
-            for kill, after_s in zip(kills, back_s, strict=True)
-            if after_s > RECOVERS_S_MAX
-        ],
-    )
-    return Findings(
-        observed=f"{len(kills)} kills under load, and {counted(acked, 'acknowledged write')}. A"
-        f" restart took {median(back_s):.1f} s (median), and {max(back_s):.1f} s at most."
-        f" With one node dead, the others answered {served or 0:.1f} % of their requests. The"
-        " chart of answered requests is of the time when two were dead.",
-        rules=(rule,),
-        figures=(
-            Measurement("acknowledged writes", acked),
-            Measurement("from start to service, median", median(back_s), "s"),
-            Measurement("from start to service, at most", max(back_s), "s"),
-        ),
+    late = [
+        Breach(f"{kill.said} at {kill.began.from_s:.1f} s, served again after {after_s:.1f} s")
+        for kill, after_s in zip(kills, back_s, strict=True)
+        if after_s > RECOVERS_S_MAX
+    ]
+    numbers = {"slowest_start_s": max(back_s), "limit_s": RECOVERS_S_MAX}
+    yield RECOVERS.judge(trial, len(kills), numbers, breaches=late)
+    yield Measurement("acknowledged_writes", acked)
+    yield from measure(median_start_s=median(back_s), slowest_start_s=max(back_s))
+    yield observe(
+        "{kills:kill} under load, and {acknowledged_writes:acknowledged write}. A restart took"
+        " {median_start_s} (median), and {slowest_start_s} at most. With one node dead, the others"
+        " answered {answered_percent} of their requests. The chart of answered requests is of the"
+        " time when two were dead.",
+        kills=len(kills),
+        answered_percent=served,
     )
 
 
 @each_trial
-def while_two_are_dead(trial: Trial) -> Findings:
+def while_two_are_dead(trial: Trial) -> Iterator[Finding]:
     """What the other three answered until the first was started again, beside the prediction."""
     pair = trial.head.faults[len(NODES) : len(NODES) + 2]
     dead = {node for kill in pair for node in kill.targets}
@@ -80,7 +75,7 @@ def while_two_are_dead(trial: Trial) -> Findings:
         operations=tuple(op for op in trial.operations if op.node not in dead),
     )
     rows = availability([theirs], without(dead))
-    return Findings(rules=(asked_everywhere(trial, rows),), availability=rows)
+    yield from (*rows, asked_everywhere(trial, rows))
 
 
 def _back_after_s(kill: RecordedFault) -> float:

@@ -1,18 +1,17 @@
 """E40: Redis with Sentinel and this store, under the same clients, load and faults."""
 
-import math
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Cost, Findings, JobCounts, RuleOutcome
+from chaos.checkers.findings import Cost, Findings, collect_findings, observe
+from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
-    Operation,
     Outcome,
     Recording,
     StoreKind,
@@ -21,7 +20,7 @@ from chaos.checkers.recordings.recording import (
 )
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.rules import fault_effects, health, jobs, web_sessions
-from chaos.checkers.support.messages import Breach, ruled, stated
+from chaos.checkers.rules.staleness import read_checks
 from chaos.clusters.host.waiting import until
 from chaos.errors import ClusterError
 from chaos.experiments.catalogue.regions import REGION_NODES
@@ -50,6 +49,7 @@ FAULTS: Final = {
     "cut": "cut off, together with the near clients",
     "paused": "paused",
 }
+PROMISED: Final = Rule("the costs were measured, and dynamo kept its promises", is_safety=True)
 
 
 class Contender(NamedTuple):
@@ -190,17 +190,7 @@ class Leader(Experiment):
         )
 
     def conclude(self, recording: Recording) -> Findings:
-        costs = tuple(map(cost_of, recording.trials))
-        sums: dict[str, list[Cost]] = defaultdict(list)
-        for cost in costs:
-            sums[cost.store].append(cost)
-        observed = " ".join(
-            f"{store}: {sum(c.lost for c in its)} writes lost, {sum(c.stale for c in its)} stale"
-            f" reads, {sum(c.locks_shared for c in its)} locks with two holders"
-            f"{_of_jobs([c.jobs for c in its if c.jobs])}."
-            for store, its in sums.items()
-        )
-        return Findings(observed=observed, costs=costs)
+        return collect_findings([observe("{costs}"), *map(cost_of, recording.trials)])
 
 
 def _clients(nodes: tuple[str, ...]) -> list[ClientPlan]:
@@ -257,7 +247,7 @@ def cost_of(trial: Trial) -> Cost:
         far_outage_s=outage_s([one for one in sets if one.side == FAR], loaded),
         lost=len(web_sessions.lost(trial)),
         writes=len(web_sessions.acknowledged(trial, Action.PUT)),
-        stale=_stale(reads, sets),
+        stale=sum(read.is_stale for read in read_checks(sent, trial.head.modes)),
         reads=len(reads),
         locks_shared=sum(count > 1 for count in holders.values()),
         locks=len(holders),
@@ -267,36 +257,13 @@ def cost_of(trial: Trial) -> Cost:
     )
 
 
-def _of_jobs(counts: Sequence[JobCounts]) -> str:
-    lost, twice = sum(one.lost for one in counts), sum(one.run_twice for one in counts)
-    return f", {lost} jobs lost, {twice} jobs run twice" if counts else ""
-
-
-def _stale(reads: Sequence[Operation], acknowledged: Sequence[Operation]) -> int:
-    """How many reads show a value that was there before a write that was over before the read."""
-    known_s: dict[tuple[str | None, ...] | None, float] = {(): -math.inf}
-    for one in sorted((*reads, *acknowledged), key=lambda one: one.returned_s):
-        known_s.setdefault((one.written,) if one.is_write else one.shown, one.returned_s)
-    return sum(
-        any(
-            known_s[read.shown] < write.invoked_s and write.returned_s < read.invoked_s
-            for write in acknowledged
-            if write.key == read.key and write.bucket == read.bucket
-        )
-        for read in reads
-    )
-
-
 def _promised(trial: Trial) -> RuleOutcome:
-    rule = "the costs were measured, and dynamo kept its promises"
     if not (trial.head.faults and trial.operations):
-        return stated(rule, trial, "", unknown="nothing was broken under load")
+        return PROMISED.judge(trial, unknown="nothing was broken under load")
     cost, never = cost_of(trial), CONTENDERS[trial.name.partition("-")[2]].never
-    said = (
-        f"{cost.lost} of {cost.writes} writes lost, {cost.stale} of {cost.reads} reads stale,"
-        f" {cost.locks_shared} of {cost.locks} locks with two holders"
-    )
-    breaches = [Breach(said)] if any(getattr(cost, name) for name in never) else []
-    unknown = [f"no {of} succeeded" for of in ("writes", "reads", "locks") if not getattr(cost, of)]
+    names = ("writes", "lost", "reads", "stale", "locks", "locks_shared")
+    numbers = {name: getattr(cost, name) for name in names}
+    unknown = [f"no {of} succeeded" for of in ("writes", "reads", "locks") if not numbers[of]]
     unknown += web_sessions.unread(trial)
-    return ruled(rule, trial, kept=said, breaches=breaches, unknown=unknown, is_safety=True)
+    holds = not any(numbers[name] for name in never)
+    return PROMISED.judge(trial, numbers=numbers, holds=holds, unknown=unknown)

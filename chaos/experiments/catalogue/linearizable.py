@@ -7,18 +7,18 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.findings import Finding, Measurement, observe
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.commands import VERBS
 from chaos.checkers.recordings.recording import Outcome, Trial
-from chaos.checkers.recordings.windows import broken
+from chaos.checkers.recordings.windows import broken, sent_in
 from chaos.checkers.rules import commands
-from chaos.checkers.support.messages import counted, stated
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import percent_ok
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
 from chaos.faults.schedule import ScheduledFault
+from chaos.report.times import percent_ok
 from chaos.workloads.commands import NumberCommands
 from chaos.workloads.redis_clients import LINEARIZABLE, LOOSE
 
@@ -31,31 +31,34 @@ LOAD: Final = (
     *in_each([LOOSE], NumberCommands, 30, at_random=True, keys=4, database=1),
 )
 
-SERVED: Final = "the linearizable database carried out every kind of command during the faults"
-NO_ORDER: Final = "the same search finds no order for the merging database"
+SERVED: Final = Rule(
+    "the linearizable database carried out every kind of command during the faults", "command"
+)
+NO_ORDER: Final = Rule("the same search finds no order for the merging database", "key")
 
 
 @each_trial
-def compared(trial: Trial) -> Findings:
+def compared(trial: Trial) -> Iterator[Finding]:
     """A database that refuses everything is linearizable, and a search must be able to fail."""
-    sent = list(window.of(trial)) if (window := broken(trial)) else []
+    sent = sent_in(trial, broken(trial))
     strict, loose = ([op for op in sent if op.mode == m.name] for m in (LINEARIZABLE, LOOSE))
     never = ", ".join(sorted(VERBS - {op.note for op in strict if op.outcome is Outcome.OK}))
-    served = f"{percent_ok(strict) or 0:.0f} % of {counted(len(strict), 'command')} were answered"
+    unknown = never and f"these never succeeded: {never}"
+    yield SERVED.judge(
+        trial, len(strict), {"answered_percent": percent_ok(strict)}, unknown=unknown
+    )
     results = [commands.search(own) for own in commands.histories(trial, [LOOSE.name]).values()]
-    wrong = [one.said for one in results if isinstance(one, commands.Unexplained)]
-    said = ": ".join([f"{len(wrong)} of {counted(len(results), 'key')} have no order", *wrong[:1]])
-    return Findings(
-        observed=f"In the linearizable database, {served} during the faults. In the merging one,"
-        f" {percent_ok(loose) or 0:.0f} % were, and {said}.",
-        rules=(
-            stated(SERVED, trial, served, unknown=never and f"these never succeeded: {never}"),
-            stated(NO_ORDER, trial, said, unknown="" if wrong else said),
-        ),
-        figures=(
-            Measurement(label="answered, linearizable", measured=percent_ok(strict), unit="%"),
-            Measurement(label="answered, merging", measured=percent_ok(loose), unit="%"),
-        ),
+    wrong = [one.description for one in results if isinstance(one, commands.Unexplained)]
+    numbers, unknown = {"without_an_order": len(wrong)}, "" if wrong else "none was found"
+    yield NO_ORDER.judge(trial, len(results), numbers, unknown=unknown, remark="".join(wrong[:1]))
+    answered = {"linearizable": percent_ok(strict), "merging": percent_ok(loose)}
+    yield from (Measurement("answered_percent", n, group=name) for name, n in answered.items())
+    yield observe(
+        "Commands answered during the faults: {answered_percent:in the database that is}. In the"
+        " merging one, {without_an_order} of {keys:key} have no order.",
+        answered_percent=answered,
+        keys=len(results),
+        **numbers,
     )
 
 

@@ -1,15 +1,15 @@
 """E11: a node lost its disk; hash trees find what it lacks, and only that is copied."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.findings import Finding, Measurement, Observation
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, READ_REPAIRS, rise
-from chaos.checkers.support.messages import stated
 from chaos.checkers.support.objects import ending, placements, states_by_place
 from chaos.checkers.support.spans import core
 from chaos.clusters.host.waiting import until
@@ -42,16 +42,18 @@ MOVED_MAX: Final = 3.0
 SHARE_MAX: Final = 0.1
 """This share of a node's data may be sent for finding the differences."""
 
-ALONE: Final = "only anti-entropy repaired replicas"
-PROPORTIONAL: Final = "keys are copied in proportion to what differs"
-LITTLE: Final = "bytes are sent in proportion to what differs"
+ALONE: Final = Rule("only anti-entropy repaired replicas")
+PROPORTIONAL: Final = Rule(
+    "keys are copied in proportion to what differs", "differing key", needs_cases=True
+)
+LITTLE: Final = Rule("bytes are sent in proportion to what differs")
 
 
 _SENT: Final = ("peer_bytes_out_total",)
 
 
 @each_trial
-def little_is_sent(trial: Trial) -> Findings:
+def little_is_sent(trial: Trial) -> Iterator[Finding]:
     """Compare the keys and bytes that anti-entropy sent with what the node lacked."""
     kill = next(fault for fault in trial.head.faults if fault.kind == "kill")
     [node], back_s = kill.targets, core(kill, kill.began.until_s).until_s
@@ -63,24 +65,20 @@ def little_is_sent(trial: Trial) -> Findings:
     sent_kb = _sent_bytes(trial, kill.began.from_s, back_s) / 1000
     most_kb = (MOVED_MAX * differing + SHARE_MAX * len(held)) * VALUE_BYTES / 1000
     helped = rise(trial, (*READ_REPAIRS, *HINTS_DELIVERED))
-    others = f"{helped:.0f} keys came as hints or by read repair"
-    keys = f"{differing} keys differed, and {moved:.0f} copies were made"
-    sent = f"{sent_kb:.0f} kB were sent; the limit is {most_kb:.0f} kB"
-    doubt, after_s = _doubt(trial, differing, moved), trial.head.converged_after_s
-    took = "still differed" if after_s is None else f"were equal after {after_s:.1f} s"
-    return Findings(
-        observed=f"{node} is a primary of {len(held)} keys, and {trial.head.title}: {keys}."
-        f" {sent_kb:.0f} kB were sent, and the hash trees {took}.",
-        rules=(
-            stated(ALONE, trial, others, unknown=others if helped else ""),
-            stated(PROPORTIONAL, trial, keys, holds=moved <= MOVED_MAX * differing, unknown=doubt),
-            stated(LITTLE, trial, sent, holds=sent_kb <= most_kb),
-        ),
-        figures=(
-            Measurement("keys copied", moved, "", differing, differing * (MOVED_MAX - 1)),
-            Measurement("sent above the idle rate", sent_kb, "kB", differing * VALUE_BYTES / 1000),
-            Measurement("until the hash trees were equal", after_s, "s"),
-        ),
+    unknown = "others helped" if helped else ""
+    yield ALONE.judge(trial, numbers={"by_hints_or_reads": helped}, unknown=unknown)
+    holds, doubt = moved <= MOVED_MAX * differing, _doubt(trial, differing, moved)
+    yield PROPORTIONAL.judge(trial, differing, {"copies": moved}, holds=holds, unknown=doubt)
+    numbers = {"sent_kb": sent_kb, "limit_kb": most_kb}
+    yield LITTLE.judge(trial, numbers=numbers, holds=sent_kb <= most_kb)
+    yield Measurement("keys_copied", moved, differing, differing * (MOVED_MAX - 1))
+    yield Measurement("sent_above_the_idle_rate_kb", sent_kb, differing * VALUE_BYTES / 1000)
+    yield Measurement("until_the_hash_trees_were_equal_s", after_s := trial.head.converged_after_s)
+    took = "differed." if after_s is None else "were equal in {until_the_hash_trees_were_equal_s}."
+    yield Observation(
+        "{node} is a primary of {keys:key}, and {title}: {differing} differed, and {keys_copied}"
+        " copies were made. {sent_above_the_idle_rate_kb} were sent, and the hash trees " + took,
+        {"node": node, "keys": len(held), "title": trial.head.title, "differing": differing},
     )
 
 
@@ -97,7 +95,7 @@ def _doubt(trial: Trial, differing: int, moved: float) -> str:
     ends = [ending(key, states, None, QUORUM.n) for key, states in states_by_place(trial).items()]
     if moved < differing and all(end.is_equal for end in ends):
         return f"replicas are equal, but of {differing} keys only {moved:.0f} were copied"
-    return "" if differing else "nothing differed"
+    return ""
 
 
 class LostDisk(Experiment):

@@ -13,7 +13,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import CapDot, Findings, Interval, RuleOutcome
+from chaos.checkers.findings import CapDot, Findings, Interval, observe
+from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.commands import Verb
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, Trial
@@ -31,7 +32,6 @@ from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind, preferred
 from chaos.faults.schedule import after_detection
 from chaos.report.cap_table import QUIET as NO_FAULT
-from chaos.report.cap_table import in_words
 from chaos.workloads.commands import NumberCommands
 from chaos.workloads.redis_clients import LINEARIZABLE
 from chaos.workloads.registers import Registers
@@ -248,7 +248,7 @@ class Matrix(Experiment):
         trials = recording.trials
         dots = tuple(dot for one in trials for dot in costs(one, HARDSHIPS[one.name].title))
         answered = as_the_ring_says([only(trial, REGISTERS) for trial in trials])
-        return replace(answered, observed=in_words(dots), cap=dots)
+        return replace(answered, observations=(observe("{cap}"),), cap=dots)
 
 
 def _plan(name: str, hardship: Hardship, kind: CutKind, load: Sequence[LoadSpec]) -> TrialPlan:

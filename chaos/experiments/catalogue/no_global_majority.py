@@ -1,14 +1,14 @@
 """E3: every node reaches another part of the cluster: a ring of majorities, and a bridge."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.findings import Finding, Measurement
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.predictions.availability import WRITE
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
-from chaos.checkers.support.messages import stated
 from chaos.experiments.catalogue.half_split import MODES
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import as_the_ring_says
@@ -42,28 +42,19 @@ CHANGES_A_MINUTE_MAX: Final = 12.0
 """Per node. A flapping detector changes at every heartbeat. A busy machine causes a false suspicion
 now and then, which is two changes."""
 
-STEADY: Final = "failure detection is steady while the split is"
+STEADY: Final = Rule("failure detection is steady while the split is")
 
 
 @each_trial
-def steady(trial: Trial) -> Findings:
+def steady(trial: Trial) -> Iterator[Finding]:
     """A node does not change its mind because its neighbours reach other nodes."""
     changes = changes_a_minute(trial)
-    rule = stated(
-        STEADY,
-        trial,
-        f"a node marked another up or down {changes or 0:.1f} times a minute, on average; the limit"
-        f" is {CHANGES_A_MINUTE_MAX:g}",
-        holds=(changes or 0.0) <= CHANGES_A_MINUTE_MAX,
-        unknown="the nodes were not seen to detect the split" if changes is None else "",
-    )
-    figure = Measurement("changes between up and down, per node and minute", changes, predicted=0.0)
-    return Findings(rules=(rule,), figures=(figure,))
-
-
-def by_who_was_asked(trials: Sequence[Trial]) -> Findings:
-    """The writes that each node could answer."""
-    return Findings(tables=tuple(by_coordinator(trial, WRITE) for trial in trials))
+    numbers = {"changes_per_node_and_minute": changes, "limit": CHANGES_A_MINUTE_MAX}
+    holds = (changes or 0.0) <= CHANGES_A_MINUTE_MAX
+    unknown = "the nodes were not seen to detect the split" if changes is None else ""
+    yield STEADY.judge(trial, numbers=numbers, holds=holds, unknown=unknown)
+    yield Measurement("changes_between_up_and_down_per_node_and_minute", changes, predicted=0.0)
+    yield by_coordinator(trial, WRITE)
 
 
 class NoGlobalMajority(Experiment):
@@ -90,7 +81,7 @@ class NoGlobalMajority(Experiment):
         " reaches and that itself reaches W primaries."
     )
 
-    expect = (as_the_ring_says, soon_known, steady, by_who_was_asked)
+    expect = (as_the_ring_says, soon_known, steady)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(

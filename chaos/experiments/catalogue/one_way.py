@@ -1,15 +1,15 @@
 """E4: what one node sends is lost, and what is sent to it arrives."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Findings, Measurement, RuleOutcome, Table
+from chaos.checkers.findings import Finding, Measurement, Observation, Table
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import broken
-from chaos.checkers.support.messages import Breach, counted, ruled
-from chaos.experiments.experiment import Experiment
+from chaos.checkers.recordings.windows import broken, sent_in
+from chaos.experiments.experiment import Experiment, all_trials
 from chaos.experiments.measurements.availability import as_the_ring_says
 from chaos.experiments.measurements.partitions import soon_known
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
@@ -34,7 +34,7 @@ LOST: Final = {
     REQUESTS: ("requests", f"what {MUTE} asks others is lost, what it replies to them is not"),
 }
 
-ONCE: Final = "no write took effect twice"
+ONCE: Final = Rule("no write took effect twice", "stored value", is_safety=True)
 
 
 class Fate(NamedTuple):
@@ -66,44 +66,33 @@ def fate(trial: Trial, writes: Iterable[Operation]) -> Fate:
 
 def _writes(trial: Trial, *, asked: Collection[str] = NODES) -> list[Operation]:
     """The writes that were sent during the fault."""
-    window = broken(trial)
-    operations = window.of(trial) if window else ()
-    return [op for op in operations if op.is_write and op.node in asked]
+    return [op for op in sent_in(trial, broken(trial)) if op.is_write and op.node in asked]
 
 
-def unknown_are_done(trials: Sequence[Trial]) -> Findings:
+@all_trials
+def unknown_are_done(trials: Sequence[Trial]) -> Iterator[Finding]:
     """If only replies are lost, every write with an unknown outcome was stored."""
     fates = {trial.name: fate(trial, _writes(trial)) for trial in trials}
-    silent = fates[REPLIES]
-    return Findings(
-        observed=f"Where only replies were lost, {silent.unknown} of"
-        f" {counted(silent.writes, 'write')} had an unknown outcome, and {silent.done} of these"
-        " were stored.",
-        figures=tuple(figure for name, of in fates.items() for figure in _figures(name, of)),
-        tables=(_table(trials),),
+    for name, of in fates.items():
+        predicted, tolerance = (100.0, 2.0) if name == REPLIES else (None, None)
+        unknown, done = percent(of.unknown, of.writes), percent(of.done, of.unknown)
+        yield Measurement("writes_with_an_unknown_outcome_percent", unknown, trial=name)
+        yield Measurement("unknown_writes_stored_anyway_percent", done, predicted, tolerance, name)
+    yield Observation(
+        "Where only replies were lost, {unknown} of {writes:write} had an unknown outcome, and"
+        " {done} of these were stored.",
+        fates[REPLIES]._asdict(),
     )
-
-
-def _figures(name: str, of: Fate) -> tuple[Measurement, ...]:
-    predicted, tolerance = (100.0, 2.0) if name == REPLIES else (None, None)
-    unknown, done = percent(of.unknown, of.writes), percent(of.done, of.unknown)
-    return (
-        Measurement("writes with an unknown outcome during the fault", unknown, "%", trial=name),
-        Measurement("of these, stored anyway", done, "%", predicted, tolerance, name),
-    )
-
-
-def _table(trials: Sequence[Trial]) -> Table:
-    return Table.of(
+    yield Table(
         "What became of the writes",
         "Those sent during the fault. Unknown: no acknowledgement came in time. Done: a read showed"
         " the write later, or a replica holds it. A client that takes unknown for failed and"
         " retries may write twice.",
-        (
+        [
             {"trial": trial.name, "asked": side} | fate(trial, _writes(trial, asked=on))._asdict()
             for trial in trials
             for side, on in SIDES.items()
-        ),
+        ],
     )
 
 
@@ -111,19 +100,14 @@ def done_once(trial: Trial) -> RuleOutcome:
     """A write that was applied twice would be two siblings with the same value."""
     held = sum(len(state.values) for state in trial.final)
     writers = {op.written: (op.index,) for op in trial.operations}
-    return ruled(
-        ONCE,
-        trial,
-        is_safety=True,
-        kept=f"no replica held any of {counted(held, 'value')} twice in the end",
-        breaches=[
-            Breach(f"{text} is twice on {state.node}", writers.get(text, ()), node=state.node)
-            for state in trial.final
-            for text, count in Counter(v.text for v in state.values if not v.deleted).items()
-            if count > 1
-        ],
-        unknown=[] if trial.final else ["no node reported what it held in the end"],
-    )
+    breaches = [
+        Breach(f"{text} is twice on {state.node}", writers.get(text, ()), node=state.node)
+        for state in trial.final
+        for text, count in Counter(v.text for v in state.values if not v.deleted).items()
+        if count > 1
+    ]
+    unknown = "" if trial.final else "no node reported what it held in the end"
+    return ONCE.judge(trial, held, breaches=breaches, unknown=unknown)
 
 
 class OneWay(Experiment):

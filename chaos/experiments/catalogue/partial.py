@@ -1,15 +1,15 @@
 """E5: two nodes do not hear each other, and all others hear both."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement, RuleOutcome
+from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window, noticed
+from chaos.checkers.recordings.windows import Window, noticed, sent_in
 from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, rise
-from chaos.checkers.support.messages import Breach, counted, ruled
 from chaos.checkers.support.missed_writes import acknowledged
 from chaos.checkers.support.objects import placements
 from chaos.clusters.host.waiting import until
@@ -37,49 +37,33 @@ CUT_S = 6.0
 RELAYED_S_MAX: Final = 20.0
 """Anti-entropy runs once a second here, and needs two steps."""
 
-RELAYED: Final = "replicas converge through others while the cut lasts"
+RELAYED: Final = Rule(
+    "replicas converge through others while the cut lasts", "relayed write", needs_cases=True
+)
 
 EQUAL: Final = "equal while the cut lasted, after, s: "
 
 
 @each_trial
-def through_others(trial: Trial) -> Findings:
+def through_others(trial: Trial) -> Iterator[Finding]:
     """How soon replicas were equal with the link still cut, and what repaired them."""
     window = noticed(trial) or Window(0, 0)
     hinted, mended = (rise(trial, names, *window) for names in (HINTS_DELIVERED, MENDED))
     equal = {mode.name: trial.head.figures.get(f"{EQUAL}{mode.name}") for mode in MODES}
     took = [s for s in equal.values() if s is not None]
-    when = f"{max(took):.1f} s after the last request" if len(took) == len(MODES) else "not in time"
-    return Findings(
-        observed=f"With the link still cut, all replicas were equal {when}. Other nodes had"
-        f" delivered {hinted:.0f} hints, and anti-entropy had repaired {mended:.0f} keys.",
-        rules=(relayed(trial),),
-        figures=(
-            *(
-                Measurement(f"equal after the last request, {mode}", s, "s")
-                for mode, s in equal.items()
-            ),
-            Measurement("hints delivered while the link was cut", hinted),
-            Measurement("keys that anti-entropy repaired meanwhile", mended),
-        ),
-    )
-
-
-def relayed(trial: Trial) -> RuleOutcome:
-    """Replicas became equal with the link still cut, and there were writes to relay."""
     shared = {key for key, one in placements(trial).items() if PAIR.issubset(one.primaries)}
-    writes = acknowledged((known(trial) or Window(0, 0)).of(trial))
+    writes = acknowledged(sent_in(trial, known(trial)))
     count = sum(write.node in PAIR and write.place in shared for write in writes)
-    return ruled(
-        RELAYED,
-        trial,
-        kept=f"{counted(count, 'write')} reached both {ONE} and {OTHER} despite the cut",
-        breaches=[
-            Breach(f"replicas in mode {mode.name} differed for {RELAYED_S_MAX:g} s")
-            for mode in trial.head.modes
-            if f"{EQUAL}{mode.name}" not in trial.head.figures
-        ],
-        unknown=[] if count else [f"nothing was written that {ONE} and {OTHER} both must hold"],
+    numbers = {f"{mode}, equal_after_s": after_s for mode, after_s in equal.items()}
+    yield RELAYED.judge(trial, count, numbers, holds=len(took) == len(MODES))
+    yield from (Measurement("equal_after_the_last_request_s", s, group=m) for m, s in equal.items())
+    yield from measure(hints_delivered_meanwhile=hinted, keys_repaired_meanwhile=mended)
+    when = "{equal_s} after the last request" if len(took) == len(MODES) else "not in time"
+    yield observe(
+        "With the link still cut, all replicas were equal " + when + ". Other nodes had delivered"
+        " {hints_delivered_meanwhile:hint}, and anti-entropy had repaired"
+        " {keys_repaired_meanwhile:key}.",
+        equal_s=max(took, default=None),
     )
 
 

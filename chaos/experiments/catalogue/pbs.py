@@ -8,13 +8,20 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from chaos.checkers.findings import Findings, RuleOutcome, StalenessCurve, StalenessPoint, Table
+from chaos.checkers.findings import (
+    Findings,
+    StalenessCurve,
+    StalenessPoint,
+    Table,
+    collect_findings,
+    observe,
+)
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions.staleness import Visibility, visibility
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Recording, Trial
-from chaos.checkers.recordings.windows import broken, quiet
+from chaos.checkers.recordings.windows import broken, quiet, sent_in
 from chaos.checkers.rules.staleness import ReadCheck, read_checks
-from chaos.checkers.support.messages import Breach, ruled
 from chaos.checkers.support.objects import placements
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.delays import Delays
@@ -57,7 +64,7 @@ curves rise by half a point each millisecond, so a busier machine blurs them."""
 TRIALS: Final = 2_000
 """Simulated runs for each pair of a write path and a read path."""
 
-PREDICTED: Final = "staleness is what the delays predict"
+PREDICTED: Final = Rule("staleness is what the delays predict", "point")
 
 
 class Point(NamedTuple):
@@ -66,10 +73,6 @@ class Point(NamedTuple):
     mode: ConsistencyMode
     shown: StalenessPoint
     error: float
-
-    @property
-    def apart(self) -> float:
-        return abs(self.shown.measured - self.shown.predicted)
 
 
 class Pbs(Experiment):
@@ -141,21 +144,15 @@ class Pbs(Experiment):
 
     def conclude(self, recording: Recording) -> Findings:
         trial = recording.trials[0]
-        window = broken(trial)
-        delayed = [*window.of(trial)] if window else []
+        delayed = sent_in(trial, broken(trial))
         delays = Delays.of(quiet(trial).of(trial), delayed)
         points = _points(trial, delayed, delays)
-        return Findings(
-            observed=_in_words(points),
-            rules=(_as_predicted(trial, points, delays),),
-            staleness=tuple(
-                StalenessCurve(
-                    mode=mode.name, points=tuple(p.shown for p in points if p.mode == mode)
-                )
-                for mode in RATES_HZ
-            ),
-            tables=(_of_links(trial, delays),),
-        )
+        curves = [
+            StalenessCurve(mode=mode.name, points=tuple(p.shown for p in points if p.mode == mode))
+            for mode in RATES_HZ
+        ]
+        outcome, table = _as_predicted(trial, points, delays), _of_links(trial, delays)
+        return collect_findings([observe("{staleness}"), outcome, *curves, table])
 
 
 def _delays(links: Sequence[Link]) -> list[Fault]:
@@ -230,21 +227,17 @@ class _Expected:
 
 
 def _as_predicted(trial: Trial, points: Sequence[Point], delays: Delays) -> RuleOutcome:
-    return ruled(
-        PREDICTED,
-        trial,
-        kept=f"{len(points)} figures are at most {max((p.apart for p in points), default=0):.1f}"
-        f" points from their predictions; the limit is {APART_MAX:g}",
-        breaches=[
-            Breach(
-                f"{p.mode.name}, {p.shown.after_ms:g} ms after: {p.shown.measured:.1f} % of"
-                f" {p.shown.reads} reads saw the write, predicted {p.shown.predicted:.1f} %"
-            )
-            for p in points
-            if p.apart > APART_MAX
-        ],
-        unknown=_doubts(trial, points, delays),
-    )
+    breaches = [
+        Breach(
+            f"{p.mode.name}, {p.shown.after_ms:g} ms after: {p.shown.measured:.1f} % of"
+            f" {p.shown.reads} reads saw the write, predicted {p.shown.predicted:.1f} %"
+        )
+        for p in points
+        if p.shown.error > APART_MAX
+    ]
+    numbers = {"largest_error": max((p.shown.error for p in points), default=0), "limit": APART_MAX}
+    unknown = _doubts(trial, points, delays)
+    return PREDICTED.judge(trial, len(points), numbers, breaches=breaches, unknown=unknown)
 
 
 def _doubts(trial: Trial, points: Sequence[Point], delays: Delays) -> list[str]:
@@ -266,38 +259,17 @@ def _doubts(trial: Trial, points: Sequence[Point], delays: Delays) -> list[str]:
     return found
 
 
-def _in_words(points: Sequence[Point]) -> str:
-    spans = [
-        f"R={mode.r}, W={mode.w} {_from_to(own[0].shown.measured, own[-1].shown.measured)}"
-        for mode in RATES_HZ
-        if (own := [p for p in points if p.mode == mode])
-    ]
-    if not spans:
-        return "No read came at its time."
-    return (
-        f"From {points[0].shown.after_ms:g} to {points[-1].shown.after_ms:g} ms after the"
-        f" acknowledgement the share of reads that saw the write was {', '.join(spans)}; at most"
-        f" {max(p.apart for p in points):.1f} points from what the delays predict."
-    )
-
-
-def _from_to(first: float, last: float) -> str:
-    return f"{last:.0f} %" if f"{first:.0f}" == f"{last:.0f}" else f"{first:.0f} to {last:.0f} %"
-
-
 def _of_links(trial: Trial, delays: Delays) -> Table:
     nodes = trial.head.nodes
 
-    def cell(a: str, b: str) -> str:
+    def cell(a: str, b: str) -> int | None:
         samples = delays.came_s.get((a, b))
-        return "" if samples is None or a == b else f"{1000 * float(np.median(samples)):.0f}"
+        return None if samples is None or a == b else round(1000 * float(np.median(samples)))
 
     return Table(
-        title="How long requests took",
-        said="Median milliseconds for a read to get from the row's node to the column's, as the"
-        " receipts of traced requests show. A reply took"
-        f" {1000 * delays.back_s:.1f} ms. The prediction is computed from these, and not from what"
-        " was configured for the links.",
-        columns=("", *nodes),
-        rows=tuple((a, *(cell(a, b) for b in nodes)) for a in nodes),
+        "How long requests took",
+        "Median milliseconds for a read to get from the row's node to the column's, as the receipts"
+        f" of traced requests show. A reply took {1000 * delays.back_s:.1f} ms. The prediction is"
+        " computed from these, and not from what was configured for the links.",
+        [{"": a, **{b: cell(a, b) for b in nodes}} for a in nodes],
     )

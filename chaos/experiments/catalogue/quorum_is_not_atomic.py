@@ -1,28 +1,29 @@
 """E19: reading and writing at a majority is not linearizable."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Findings, Lanes, Measurement, RuleOutcome
+from chaos.checkers.findings import Finding, Lanes, Measurement, Observation, observe
 from chaos.checkers.linearizability.history_check import (
     NotLinearizable,
     Result,
     Unknown,
     check_each,
 )
+from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import broken
+from chaos.checkers.recordings.windows import broken, sent_in
 from chaos.checkers.rules.staleness import read_checks
-from chaos.checkers.support.messages import counted, stated
 from chaos.checkers.support.objects import placements
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
+from chaos.report.words import percent
 from chaos.workloads.races import Races
 
 WRITER, READERS = "writer", ("reader1", "reader2", "reader3", "reader4")
@@ -46,8 +47,8 @@ FAR_MS: Final = (180, 20)
 """Latency of requests between nodes, and jitter."""
 
 
-DECIDED: Final = "linearizability was decided for each key"
-FOUND: Final = "a history that is not linearizable was found"
+DECIDED: Final = Rule("linearizability was decided for each key", "key")
+FOUND: Final = Rule("a history that is not linearizable was found", "key")
 
 
 class Tried(NamedTuple):
@@ -75,39 +76,28 @@ class Tried(NamedTuple):
         apart_s = used[-1].invoked_s - used[0].returned_s if used else 0.0
         return len(proof.operations), len(readers) == 1, -apart_s
 
-    @property
-    def share(self) -> float | None:
-        """Percent of the keys that have no order; None if none was tried."""
-        return 100 * len(self.broken) / len(self.results) if self.results else None
-
 
 @each_trial
-def no_register(trial: Trial) -> Findings:
+def no_register(trial: Trial) -> Iterator[Finding]:
     """For each mode, the stale reads and the keys that are not linearizable."""
     tried = {mode: _tried(trial, mode) for mode in trial.head.modes}
     results = [result for each in tried.values() for result in each.results.values()]
     unknown = sum(isinstance(result, Unknown) for result in results)
-    decided = f"the search ended for {len(results) - unknown} of {counted(len(results), 'key')}"
-    return Findings(
-        observed="These figures count only the keys that were raced for during the delay. "
-        + " ".join(
-            f"With R={mode.r}, W={mode.w}, {len(of.stale)} of {counted(of.reads, 'read')} were"
-            f" stale, and {len(of.broken)} of {counted(len(of.results), 'key')} not linearizable."
-            for mode, of in tried.items()
-        ),
-        rules=(
-            _found(trial, tried[QUORUM]),
-            stated(DECIDED, trial, decided, unknown=decided if unknown else ""),
-        ),
-        figures=tuple(
-            Measurement(f"keys that are not linearizable, {mode.name}", of.share, "%", none, none)
-            for mode, of in tried.items()
-            for none in [0.0 if mode == ALL else None]
-        ),
-        lanes=tuple(
-            _drawn(trial, of, *of.broken[0]) for of in (tried[QUORUM], tried[ONE]) if of.broken
-        ),
-    )
+    yield _found(trial, tried[QUORUM])
+    yield DECIDED.judge(trial, len(results), unknown=f"{unknown} were given up" if unknown else "")
+    yield observe("These figures count only the keys that were raced for during the delay.")
+    for mode, of in tried.items():
+        none, share = 0.0 if mode == ALL else None, percent(len(of.broken), len(of.results))
+        yield Measurement(
+            "keys_that_are_not_linearizable_percent", share, none, none, group=mode.name
+        )
+        yield Observation(
+            "With R={r}, W={w}, {stale} of {reads:read} were stale, and {broken} of {keys:key} not"
+            " linearizable.",
+            {"r": mode.r, "w": mode.w, "stale": len(of.stale), "reads": of.reads}
+            | {"broken": len(of.broken), "keys": len(of.results)},
+        )
+    yield from (_drawn(trial, of, *of.broken[0]) for of in (tried[QUORUM], tried[ONE]) if of.broken)
 
 
 class QuorumIsNotAtomic(Experiment):
@@ -172,8 +162,7 @@ class QuorumIsNotAtomic(Experiment):
 
 
 def _tried(trial: Trial, mode: ConsistencyMode) -> Tried:
-    window = broken(trial)
-    raced = {op.place for op in (window.of(trial) if window else ()) if op.mode == mode.name}
+    raced = {op.place for op in sent_in(trial, broken(trial)) if op.mode == mode.name}
     operations = tuple(op for op in trial.operations if op.place in raced)
     return Tried(
         mode=mode,
@@ -185,9 +174,9 @@ def _tried(trial: Trial, mode: ConsistencyMode) -> Tried:
 
 def _found(trial: Trial, tried: Tried) -> RuleOutcome:
     """Without such a history, the races were not close enough to show anything."""
-    count = f"{len(tried.broken)} of {counted(len(tried.results), 'key')}"
-    said = f"{count} with R=2, W=2 are not linearizable"
-    outcome = stated(FOUND, trial, said, unknown="" if tried.broken else said)
+    numbers = {"not_linearizable": len(tried.broken)}
+    unknown = "" if tried.broken else "the races were not close enough"
+    outcome = FOUND.judge(trial, len(tried.results), numbers, unknown=unknown)
     return replace(outcome, evidence=tried.broken[0][1].operations if tried.broken else ())
 
 
@@ -203,7 +192,8 @@ def _drawn(trial: Trial, tried: Tried, place: tuple[str, str], clearest: NotLine
     return Lanes(
         trial=trial.name,
         title=f"{tried.mode.name}: no order explains what was seen of {place[1]}",
-        said=f"{clearest.said} {place[1]} lives on {' '.join(primaries)}; {asked}.{_why(proof)}",
+        description=f"{clearest.description} {place[1]} lives on {' '.join(primaries)};"
+        f" {asked}.{_why(proof)}",
         operations=tuple(op.index for op in own if op.invoked_s <= seen_s),
         highlight=clearest.operations,
     )

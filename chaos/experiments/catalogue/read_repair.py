@@ -1,13 +1,13 @@
 """E28: a read repairs a replica that is behind, with hints and anti-entropy off."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.findings import Finding, measure, observe
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.support.messages import stated
 from chaos.clusters.host.waiting import until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
@@ -24,22 +24,19 @@ MENDED_S_MAX: Final = 10.0
 
 BEHIND: Final = "keys that replicas held unlike before they were read"
 LEFT: Final = "keys that they hold unlike afterwards"
-MENDED: Final = "one read repairs the replicas of its key"
+MENDED: Final = Rule("one read repairs the replicas of its key", "differing key", needs_cases=True)
 
 
 @each_trial
-def mended(trial: Trial) -> Findings:
+def mended(trial: Trial) -> Iterator[Finding]:
     """Compare the keys that differed before the reads with those that differ after them."""
     before, after = (int(trial.head.figures.get(name, 0)) for name in (BEHIND, LEFT))
-    said = f"{before} of {KEYS} keys differed when the node was back; {after} after one read each"
-    unknown = "" if before else "no replica had missed anything"
-    return Findings(
-        observed=f"{said}.",
-        rules=(stated(MENDED, trial, said, holds=not after, unknown=unknown),),
-        figures=(
-            Measurement("keys that differed", before),
-            Measurement("of these, after the reads", after),
-        ),
+    yield MENDED.judge(trial, before, {"after_the_reads": after}, holds=not after)
+    yield from measure(keys_that_differed=before, keys_left_after_the_reads=after)
+    yield observe(
+        "{keys_that_differed} of {keys} keys differed when the node was back;"
+        " {keys_left_after_the_reads} after one read each.",
+        keys=KEYS,
     )
 
 

@@ -5,7 +5,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Findings, RuleOutcome
+from chaos.checkers.findings import Findings, collect_findings, observe
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, StoreKind, Trial
 from chaos.checkers.rules import (
@@ -20,9 +21,10 @@ from chaos.checkers.rules import (
     web_sessions,
 )
 from chaos.checkers.rules.coverage import SIBLINGS
-from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.messages import told
 from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment
+from chaos.experiments.measurements.availability import unanswered
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan, in_each
 from chaos.experiments.trial.run_plan import play, traffics_of
@@ -45,6 +47,11 @@ LAG: Final = "lag that us reported last, s"
 
 _LAG_SLACK_S: Final = 1.5
 """A lag that exceeds the outage by more would excuse any loss."""
+
+ANSWERED: Final = Rule("no request fails", "request")
+WITHIN_LAG: Final = Rule(
+    "what is lost with a region is within its lag", "lost write", is_safety=True, needs_cases=True
+)
 
 _HTTP: Final = ConsistencyMode(r=2, w=2, sloppy=True)
 _COUNTERS: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.COUNTER)
@@ -113,8 +120,13 @@ class TwoRegions(Experiment):
         ]
 
     def conclude(self, recording: Recording) -> Findings:
-        said = [none_fails(recording.trials[0]).said, within_the_lag(recording.trials[1]).said]
-        return Findings(observed=f"With the link cut, {said[0]}. With us lost, {said[1]}.")
+        cut, lost = none_fails(recording.trials[0]), within_the_lag(recording.trials[1])
+        template = (
+            "With the link cut, {failed} of {sent:request} failed. With us lost, {lost:write} had"
+            " not crossed, the oldest {oldest_s} old; us had reported a lag of {reported_lag_s}."
+        )
+        counts = {"failed": len(cut.breaches), "sent": cut.checked, "lost": lost.checked}
+        return collect_findings([observe(template, **counts, **lost.numbers)])
 
 
 async def _lose_us(stage: TrialContext) -> None:
@@ -149,13 +161,7 @@ def none_fails(trial: Trial) -> RuleOutcome:
     """Every request to a region that lives is answered."""
     lost_s = trial.head.mark_s("asked") or trial.head.duration_s
     asked = [one for one in trial.operations if one.side == "eu" or one.returned_s < lost_s]
-    return ruled(
-        "no request fails",
-        trial,
-        kept=f"all {counted(len(asked), 'request')} were answered",
-        broken=f"of {counted(len(asked), 'request')} failed",
-        breaches=[Breach(f"{told(o)}: {o.error}", (o.index,)) for o in asked if not o.is_answered],
-    )
+    return ANSWERED.judge(trial, len(asked), breaches=unanswered(asked))
 
 
 def within_the_lag(trial: Trial) -> RuleOutcome:
@@ -167,16 +173,9 @@ def within_the_lag(trial: Trial) -> RuleOutcome:
         for one in lost
         if one.side == "eu" or (lag_s is not None and one.returned_s < asked_s - lag_s)
     ]
-    unknown = web_sessions.unread(trial) + ([] if lost else ["nothing was lost"])
+    unknown = web_sessions.unread(trial)
     if lag_s is None or lag_s > BEFORE_LOSS_S + _LAG_SLACK_S:
         unknown.append(f"the lag, {lag_s} s, says nothing about an outage of {BEFORE_LOSS_S:g} s")
     oldest_s = max((asked_s - one.returned_s for one in lost), default=0.0)
-    return ruled(
-        "what is lost with a region is within its lag",
-        trial,
-        is_safety=True,
-        kept=f"{counted(len(lost), 'write')} had not crossed, the oldest {oldest_s:.2f} s old; us"
-        f" had reported a lag of {lag_s or 0:.2f} s",
-        breaches=breaches,
-        unknown=unknown,
-    )
+    numbers = {"oldest_s": oldest_s, "reported_lag_s": lag_s}
+    return WITHIN_LAG.judge(trial, len(lost), numbers, breaches=breaches, unknown=unknown)

@@ -8,10 +8,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.support.messages import Breach, ruled
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import by_phase
 from chaos.experiments.trial.context import Traffic, TrialContext
@@ -27,23 +26,15 @@ _LOOK_S: Final = 0.05
 
 BACK: Final = "nodes that take the removed node for a member"
 FORGOT: Final = "times that a node had known of the removal, and did no more"
-REMOVED: Final = "a removed node stays removed"
+REMOVED: Final = Rule("a removed node stays removed", is_safety=True)
 
 
 def stays_removed(trial: Trial) -> RuleOutcome:
     """No node lists the removed one as a member again."""
     back, forgot = (int(trial.head.figures.get(name, 0)) for name in (BACK, FORGOT))
-    return ruled(
-        REMOVED,
-        trial,
-        is_safety=True,
-        kept="no node lists it as a member, not even the one that missed the removal",
-        breaches=[
-            *[Breach("a node lists it as a member in the end")] * back,
-            *[Breach("a node knew of the removal and forgot it")] * forgot,
-        ],
-        unknown=[] if FORGOT in trial.head.figures else ["the members were not checked"],
-    )
+    numbers = {"nodes_that_list_it": back, "times_forgotten": forgot}
+    unknown = "" if FORGOT in trial.head.figures else "the members were not checked"
+    return REMOVED.judge(trial, numbers=numbers, holds=not (back or forgot), unknown=unknown)
 
 
 class RemovedNode(Experiment):

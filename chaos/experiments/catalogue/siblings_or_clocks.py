@@ -4,20 +4,14 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Findings, Lanes, RuleOutcome, Table
+from chaos.checkers.findings import Finding, Lanes, Table, observe
+from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import broken, quiet
-from chaos.checkers.support.messages import Breach, ruled
+from chaos.checkers.recordings.windows import broken, quiet, sent_in
 from chaos.experiments.catalogue.half_split import SIDES, halves
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.additions import (
-    NOTHING_LOST,
-    called,
-    left,
-    lost_figure,
-    nothing_lost,
-)
+from chaos.experiments.measurements.additions import called, left, lost_figure, nothing_lost
 from chaos.experiments.trial.plan import ClientPlan, LoadSpec, TrialPlan
 from chaos.faults.links import preferred
 from chaos.workloads.elements import SetOutcome, changes, set_outcome
@@ -28,8 +22,7 @@ CUT_S: Final = 4.0
 RATE_HZ: Final = 25.0
 """Of all five clients together, to each set."""
 
-KEPT: Final = NOTHING_LOST
-LOST: Final = "last write wins loses acknowledged additions"
+LOST: Final = Rule("last write wins loses acknowledged additions", "set")
 
 
 class Variant(NamedTuple):
@@ -41,6 +34,11 @@ class Variant(NamedTuple):
     @property
     def name(self) -> str:
         return called(self.mode) + ", with a perfect lock" * self.is_locked
+
+    @property
+    def quorum(self) -> str:
+        """The name without the handling of conflicts."""
+        return self.name.partition(", ")[2].replace(", with", " and")
 
     @property
     def flow(self) -> LoadSpec:
@@ -83,19 +81,19 @@ Found = Mapping[Variant, SetOutcome]
 
 
 @each_trial
-def what_was_lost(trial: Trial) -> Findings:
+def what_was_lost(trial: Trial) -> Iterator[Finding]:
     """The additions that each variant lost, and why."""
     found = {each: each.outcome(trial) for each in VARIANTS}
     kept = nothing_lost(trial, [*_untried(trial, _with(found, Conflicts.SIBLINGS))])
-    return Findings(
-        observed=_in_words(found),
-        rules=(kept, _lost(trial, found)),
-        figures=tuple(
-            lost_figure(f"additions lost, {each.name}", each.mode, of.lost_percent)
-            for each, of in found.items()
-        ),
-        lanes=tuple(_lanes(trial, found)),
-        tables=(_table(trial, found),),
+    yield from (kept, _lost(trial, found), *_lanes(trial, found), _table(trial, found))
+    for each, of in found.items():
+        yield lost_figure("additions_lost_percent", each.name, each.mode, of.lost_percent)
+    yield observe(
+        "Of {added:addition} acknowledged with siblings {lost} were lost. With last write wins, the"
+        " losses were {lost_percent:with}.",
+        added=kept.checked,
+        lost=len(kept.breaches),
+        lost_percent={v.quorum: of.lost_percent for v, of in _with(found, Conflicts.LWW).items()},
     )
 
 
@@ -143,68 +141,42 @@ def _with(found: Found, conflicts: Conflicts) -> Found:
 def _lost(trial: Trial, found: Found) -> RuleOutcome:
     """The hypothesis, for sloppy quorums; with strict ones a loss depends on chance."""
     sloppy = {v: of for v, of in _with(found, Conflicts.LWW).items() if v.mode.sloppy}
-    return ruled(
-        LOST,
-        trial,
-        kept=f"lost with {_shares(sloppy)}",
-        breaches=[
-            Breach(f"{variant.name} lost none of {len(of.acknowledged)} additions")
-            for variant, of in sloppy.items()
-            if not of.lost
-        ],
-        unknown=[*_untried(trial, sloppy)],
-    )
+    numbers = {f"{variant.quorum}, lost_percent": of.lost_percent for variant, of in sloppy.items()}
+    holds, unknown = all(of.lost for of in sloppy.values()), _untried(trial, sloppy)
+    return LOST.judge(trial, len(sloppy), numbers, holds=holds, unknown=unknown)
 
 
 def _untried(trial: Trial, found: Iterable[Variant]) -> Iterator[str]:
     """Sets to which a side added nothing during the split."""
-    window = broken(trial)
     for variant in found:
         sides = {
             op.side
-            for op in (window.of(trial) if window else ())
+            for op in sent_in(trial, broken(trial))
             if op.place == variant.place and op.is_write and op.outcome is Outcome.OK
         }
         if missing := sorted(set(trial.head.sides) - sides):
             yield f"{variant.name}: nothing was added on side {' or '.join(missing)} of the split"
 
 
-def _shares(found: Found) -> str:
-    return "; ".join(
-        f"{variant.name}: {len(of.lost)} of {len(of.acknowledged)} ({of.lost_percent:.0f} %)"
-        for variant, of in found.items()
-    )
-
-
-def _in_words(found: Found) -> str:
-    kept = _with(found, Conflicts.SIBLINGS).values()
-    lost = sum(len(of.lost) for of in kept)
-    added = sum(len(of.acknowledged) for of in kept)
-    return (
-        f"Of {added} additions acknowledged with siblings {lost} were lost. Additions lost with"
-        f" {_shares(_with(found, Conflicts.LWW))}."
-    )
-
-
 def _table(trial: Trial, found: Found) -> Table:
-    return Table.of(
+    return Table(
         "What became of the elements",
         "A client reads the set and writes it back with one more element. If two do that at the"
         " same time, or on two sides of a split, the clock keeps one set. A race loses one element,"
         " and a split all that one side added. The lock stops races: unlike a real one, it works"
         " across the split. Found: in the set in the end, though not acknowledged.",
-        (
+        [
             {
                 "set": variant.name,
                 "tried": len(reads),
                 "acknowledged": len(of.acknowledged),
                 "lost": len(of.lost),
                 "found": len(of.unacknowledged),
-                "siblings at most": max((len(read.shown or ()) for read in reads), default=0),
+                "siblings_at_most": max((len(read.shown or ()) for read in reads), default=0),
             }
             for variant, of in found.items()
             for reads in [[op for op in variant.operations(trial) if not op.is_write]]
-        ),
+        ],
     )
 
 
@@ -221,10 +193,10 @@ def _lanes(trial: Trial, found: Found) -> Iterator[Lanes]:
                 yield Lanes(
                     trial=trial.name,
                     title=f"{variant.name}: how an element was lost {how}",
-                    said=f"{lost.client} on side {lost.side} and {kept.client} on side {kept.side}"
-                    f" read the same set, and each added an element. #{lost.index} was acknowledged"
-                    f" at {lost.returned_s:.3f} s. Its element is gone, because #{kept.index}, or a"
-                    " write based on it, had the latest timestamp in the end.",
+                    description=f"{lost.client} on side {lost.side} and {kept.client} on side"
+                    f" {kept.side} read the same set, and each added an element. #{lost.index} was"
+                    f" acknowledged at {lost.returned_s:.3f} s. Its element is gone, because"
+                    f" #{kept.index}, or a write based on it, had the latest timestamp in the end.",
                     operations=tuple(sorted(index for index in shown if index is not None)),
                     highlight=(lost.index, kept.index),
                 )

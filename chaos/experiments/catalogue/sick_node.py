@@ -1,20 +1,21 @@
 """E46: the links of one node are very slow. A second trial kills that node, for comparison."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement, joined
+from chaos.checkers.findings import Finding, Measurement, Observation
+from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.messages import stated
 from chaos.checkers.support.spans import core
-from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.availability import TAIL_S, percent_ok, quantile_ms
+from chaos.experiments.experiment import Experiment, all_trials
+from chaos.experiments.measurements.availability import TAIL_S, quantile_ms
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
+from chaos.report.times import percent_ok
 from chaos.workloads.redis_clients import REDIS, RedisClients
 from chaos.workloads.registers import Registers
 
@@ -24,7 +25,7 @@ it simply counts as down."""
 
 FAULT_S: Final = 25.0
 NOTICED_S: Final = 5.0
-SICK_ANSWERED_PERCENT_MIN: Final = 99.0
+ANSWERED_PERCENT_MIN: Final = 99.0
 P99_FACTOR_MAX: Final = 2
 
 HTTP: Final = ConsistencyMode(r=2, w=2, sloppy=True)
@@ -38,33 +39,26 @@ ANSWERED: Final = "requests are answered beside a sick node"
 LATENCY_RULE: Final = "requests are about as quick as beside a dead node"
 
 
-def no_worse_than_dead(trials: Sequence[Trial]) -> Findings:
+@all_trials
+def no_worse_than_dead(trials: Sequence[Trial]) -> Iterator[Finding]:
     """Compare the trial with a slow node to the trial with a dead node, for HTTP and for Redis."""
-    if len(trials) < 2:
-        return Findings()
-    return joined([_compared("HTTP", HTTP, *trials), _compared("Redis", REDIS, *trials)])
-
-
-def _compared(protocol: str, mode: ConsistencyMode, sick: Trial, dead: Trial) -> Findings:
-    answered = percent_ok(_requests(sick, mode)) or 0.0
-    sick_ms, dead_ms = (quantile_ms(_requests(one, mode), 0.99) or 0.0 for one in (sick, dead))
-    share = f"{answered:.1f} % of {protocol} requests were answered"
-    speed = f"their p99 was {sick_ms:.0f} ms, and {dead_ms:.0f} ms beside a dead node"
-    is_as_quick = sick_ms <= P99_FACTOR_MAX * dead_ms
-    return Findings(
-        observed=f"{share}; {speed}.",
-        rules=(
-            stated(
-                f"{protocol} {ANSWERED}", sick, share, holds=answered >= SICK_ANSWERED_PERCENT_MIN
-            ),
-            stated(f"{protocol} {LATENCY_RULE}", sick, speed, holds=is_as_quick),
-        ),
-        figures=(
-            Measurement(f"{protocol} requests answered", answered, "%", trial=sick.name),
-            Measurement(f"{protocol} p99", sick_ms, "ms", trial=sick.name),
-            Measurement(f"{protocol} p99", dead_ms, "ms", trial=dead.name),
-        ),
-    )
+    for protocol, mode in (("HTTP", HTTP), ("Redis", REDIS)) if len(trials) > 1 else ():
+        (sick, dead), asked = trials, _requests(trials[0], mode)
+        answered = percent_ok(asked) or 0.0
+        sick_ms, dead_ms = (quantile_ms(_requests(one, mode), 0.99) or 0.0 for one in trials)
+        share, speed = {"answered_percent": answered}, {"p99_ms": sick_ms, "dead_p99_ms": dead_ms}
+        rule, holds = Rule(f"{protocol} {ANSWERED}", "request"), answered >= ANSWERED_PERCENT_MIN
+        yield rule.judge(sick, len(asked), share, holds=holds)
+        rule, holds = Rule(f"{protocol} {LATENCY_RULE}"), sick_ms <= P99_FACTOR_MAX * dead_ms
+        yield rule.judge(sick, numbers=speed, holds=holds)
+        yield Measurement("requests_answered_percent", answered, trial=sick.name, group=protocol)
+        yield Measurement("p99_ms", sick_ms, trial=sick.name, group=protocol)
+        yield Measurement("p99_ms", dead_ms, trial=dead.name, group=protocol)
+        yield Observation(
+            "{answered_percent} of {protocol} requests were answered; their p99 was {p99_ms}, and"
+            " {dead_p99_ms} beside a dead node.",
+            {"protocol": protocol, **share, **speed},
+        )
 
 
 def _requests(trial: Trial, mode: ConsistencyMode) -> list[Operation]:
@@ -84,7 +78,7 @@ class SickNode(Experiment):
         " HTTP and Redis clients ask the other nodes."
     )
     must_hold = (
-        f"From {NOTICED_S:g} s on, {SICK_ANSWERED_PERCENT_MIN:g} % of the requests are answered,"
+        f"From {NOTICED_S:g} s on, {ANSWERED_PERCENT_MIN:g} % of the requests are answered,"
         f" and their p99 is at most {P99_FACTOR_MAX} times that beside the dead node."
     )
     expect = (no_worse_than_dead,)

@@ -1,17 +1,18 @@
 """E20: one node is slow, and only requests for all replicas wait for it."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement, RuleOutcome, Table
+from chaos.checkers.findings import Finding, Measurement, Table, observe
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions.availability import READ, WRITE
 from chaos.checkers.predictions.delays import median_ms
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import Window, quiet
 from chaos.checkers.support.counters import HINTS_STORED, rise
-from chaos.checkers.support.messages import Breach, counted, listed, ruled, stated, told
+from chaos.checkers.support.messages import told
 from chaos.checkers.support.objects import placements
 from chaos.checkers.support.spans import core
 from chaos.experiments.experiment import Experiment, each_trial
@@ -43,9 +44,11 @@ TOLERANCE_MS: Final = 80.0
 HINTED_SHARE_MAX: Final = 0.02
 """Of writes; a replica may miss its deadline by chance now and then."""
 
-WAITS: Final = "a request for all three primaries waits for the slow one"
-GOES_ON: Final = "a request for fewer primaries does not wait for the slow one"
-ALIVE: Final = "a slow node is not suspected"
+WAITS: Final = Rule(
+    "a request for all three primaries waits for the slow one", "answer", needs_cases=True
+)
+GOES_ON: Final = Rule("a request for fewer primaries does not wait for the slow one")
+ALIVE: Final = Rule("a slow node is not suspected", "sample", needs_cases=True)
 
 _ROLES: Final = ("it is a primary", "it is no primary", "it coordinates")
 _PRIMARY, _NO_PRIMARY, _COORDINATOR = _ROLES
@@ -85,7 +88,7 @@ class _Sorted:
 
 
 @each_trial
-def who_waits(trial: Trial) -> Findings:
+def who_waits(trial: Trial) -> Iterator[Finding]:
     """How much the slow node adds to requests for one, two and three replicas."""
     found = _Sorted(trial)
     window, others = found.window, len(trial.head.nodes) - 1
@@ -93,46 +96,40 @@ def who_waits(trial: Trial) -> Findings:
     rate_hz = replies / (window.until_s - window.from_s) / others
     predicted_ms = median_ms(LATENCY_MS, JITTER_MS, rate_hz)
     added = {(mode, act): found.added_ms(mode, act) for mode in trial.head.modes for act in ACTIONS}
-    said = {which: f"{added_ms or 0:+.0f} ms" for which, added_ms in added.items()}
-    return Findings(
-        observed=f"With {found.slow} among the primaries, the median write changed by"
-        f" {said[TWO, WRITE]} with W=2 and {said[ALL, WRITE]} with W=3, the median read by"
-        f" {said[TWO, READ]} with R=2 and {said[ALL, READ]} with R=3. The prediction for three is"
-        f" {predicted_ms:+.0f} ms.",
-        rules=(_waits(found), _goes_on(found), _alive(trial, window)),
-        figures=(
-            *(
-                Measurement(
-                    f"a slow primary adds to the median {action}, {mode.name}", ms, "ms", *to
-                )
-                for (mode, action), ms in added.items()
-                for to in [(predicted_ms, TOLERANCE_MS) if mode == ALL else (None, None)]
-            ),
-            Measurement("hints stored while it was slow", rise(trial, HINTS_STORED, *window)),
-        ),
-        tables=(_table(found),),
+    yield from (_waits(found), _goes_on(found), _alive(trial, window), _table(found))
+    for (mode, action), ms in added.items():
+        name = f"a_slow_primary_adds_to_the_median_{action}_ms"
+        predicted, tolerance = (predicted_ms, TOLERANCE_MS) if mode == ALL else (None, None)
+        yield Measurement(name, ms, predicted, tolerance, group=mode.name)
+    yield Measurement("hints_stored_while_it_was_slow", rise(trial, HINTS_STORED, *window))
+    yield observe(
+        "With {node} among the primaries, the median write changed by {write_ms:with}, the median"
+        " read by {read_ms:with}. The prediction for three is {predicted_ms}.",
+        node=found.slow,
+        write_ms={f"W={mode.w}": added[mode, WRITE] for mode in (TWO, ALL)},
+        read_ms={f"R={mode.r}": added[mode, READ] for mode in (TWO, ALL)},
+        predicted_ms=predicted_ms,
     )
 
 
 def _table(found: _Sorted) -> Table:
-    return Table.of(
+    return Table(
         "Which requests wait for the slow node",
-        "Median and 99th percentile in milliseconds. Only a request for all three primaries waits"
+        "Median / 99th percentile in milliseconds. Only a request for all three primaries waits"
         " for the slowest. But a node that is no primary forwards a write to the first primary; if"
         " that is the slow node, the write is slow whatever W is.",
-        (
+        [
             {"": f"{mode.name}, {action}s"}
             | {"before": _cell(found.of(_PRIMARY, mode, action, quiet(found.trial)))}
             | {role: _cell(found.of(role, mode, action)) for role in _ROLES}
             for mode in found.trial.head.modes
             for action in ACTIONS
-        ),
+        ],
     )
 
 
-def _cell(operations: Sequence[Operation]) -> str:
-    median, most = quantile_ms(operations, 0.5), quantile_ms(operations, 0.99)
-    return "none" if median is None or most is None else f"{median:.1f}, {most:.1f}"
+def _cell(operations: Sequence[Operation]) -> tuple[float | None, float | None]:
+    return quantile_ms(operations, 0.5), quantile_ms(operations, 0.99)
 
 
 def _waits(found: _Sorted) -> RuleOutcome:
@@ -141,19 +138,12 @@ def _waits(found: _Sorted) -> RuleOutcome:
         for action in ACTIONS
         for op in found.of(_PRIMARY, ALL, action)
     }
-    least = f"no reply of {found.slow} can arrive within {LEAST_MS} ms"
-    return ruled(
-        WAITS,
-        found.trial,
-        kept=f"the quickest of {counted(len(took_ms), 'answer')} took"
-        f" {min(took_ms.values(), default=0):.0f} ms; {least}",
-        breaches=[
-            Breach(f"{told(op)} was answered in {ms:.0f} ms, but {least}", (op.index,))
-            for op, ms in took_ms.items()
-            if ms < LEAST_MS
-        ],
-        unknown=[] if took_ms else ["no request for all three primaries was answered"],
-    )
+    early = {op: ms for op, ms in took_ms.items() if ms < LEAST_MS}
+    breaches = [
+        Breach(f"{told(op)} took only {ms:.0f} ms", (op.index,)) for op, ms in early.items()
+    ]
+    numbers = {"quickest_ms": min(took_ms.values(), default=0), "shortest_delay_ms": LEAST_MS}
+    return WAITS.judge(found.trial, len(took_ms), numbers, breaches=breaches)
 
 
 def _goes_on(found: _Sorted) -> RuleOutcome:
@@ -166,27 +156,16 @@ def _goes_on(found: _Sorted) -> RuleOutcome:
     usual = [quantile_ms(found.of(_NO_PRIMARY, mode, READ), 0.5) or 0.0 for mode in (ONE, TWO)]
     if max(usual) > BUSY_MS:
         unknown.append(f"other keys took {max(usual):.0f} ms: the machine is too busy to tell")
-    said = listed([f"{ms or 0:+.1f} ms for {name}" for name, ms in added.items()])
-    return stated(
-        GOES_ON,
-        found.trial,
-        f"a slow primary changed the median by {said}; the limit is {ADDED_MS_MAX} ms",
-        holds=all((ms or 0.0) <= ADDED_MS_MAX for ms in added.values()),
-        unknown="; ".join(unknown),
-    )
+    numbers = {f"added to {name}_ms": ms for name, ms in added.items()} | {"limit_ms": ADDED_MS_MAX}
+    holds = all((ms or 0.0) <= ADDED_MS_MAX for ms in added.values())
+    return GOES_ON.judge(found.trial, numbers=numbers, holds=holds, unknown=unknown)
 
 
 def _alive(trial: Trial, window: Window) -> RuleOutcome:
     samples, breaches = suspicions(trial, window)
     stored, writes = rise(trial, HINTS_STORED, *window), sum(op.is_write for op in window.of(trial))
-    hints = f"{stored:.0f} hints were stored for {counted(writes, 'write')}"
-    return ruled(
-        ALIVE,
-        trial,
-        kept=f"all nodes saw each other as up in {counted(samples, 'sample')}, and {hints}",
-        breaches=breaches + ([Breach(hints)] if stored > HINTED_SHARE_MAX * writes else []),
-        unknown=[] if samples else ["no node was sampled meanwhile"],
-    )
+    numbers, holds = {"hints_stored": stored, "writes": writes}, stored <= HINTED_SHARE_MAX * writes
+    return ALIVE.judge(trial, samples, numbers, breaches=breaches, holds=holds)
 
 
 class SlowReplica(Experiment):

@@ -1,16 +1,16 @@
 """E43: ten times a disk's size is written while a node is down, or a link is cut."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import count
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement, RuleOutcome
+from chaos.checkers.findings import Finding, Measurement, observe
+from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import StoreKind, Trial
 from chaos.checkers.recordings.values import incompressible
 from chaos.checkers.rules import convergence, fault_effects, health, lost_writes, resurrection
-from chaos.checkers.support.messages import stated
 from chaos.clusters.host.waiting import until
 from chaos.experiments.catalogue.regions import REGION_NODES, SIDES
 from chaos.experiments.experiment import Experiment, each_trial
@@ -44,34 +44,28 @@ FITTED: Final = "keys written before the first refusal"
 RECOVERED_S: Final = "from the heal until the space was free"
 EVICTED: Final = "keys evicted"
 
-TAKEN: Final = "no write is refused for space"
-RECOVERS: Final = "the space is free again without an operator"
+TAKEN: Final = Rule("no write is refused for space", "large write")
+RECOVERS: Final = Rule("the space is free again without an operator")
 
 _STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
 
 
 @each_trial
-def space(trial: Trial) -> Findings:
+def space(trial: Trial) -> Iterator[Finding]:
     """What the writers have counted."""
     figures = trial.head.figures
     refused, recovered_s = figures.get(REFUSED), figures.get(RECOVERED_S)
-    said = f"{refused or 0:,.0f} of {LARGE_KEYS:,} large writes were refused for space"
     unknown = "nothing was written" if refused is None else ""
-    rules = [stated(TAKEN, trial, said, holds=not refused, unknown=unknown)]
+    yield TAKEN.judge(trial, LARGE_KEYS, {"refused": refused}, holds=not refused, unknown=unknown)
+    names = {FAILED: "writes_that_failed_for_another_reason", FITTED: "keys_that_fitted"}
+    names |= {EVICTED: "keys_evicted", RECOVERED_S: "from_the_heal_until_the_space_was_free_s"}
+    yield from (Measurement(name, figures[key]) for key, name in names.items() if key in figures)
+    template = "When {title}, {refused} of {writes} large writes were refused for space."
+    yield observe(template, title=trial.head.title, refused=refused, writes=LARGE_KEYS)
     if FITTED in figures:
-        said += f", and {figures[FITTED]:,.0f} keys fitted"
-        freed = "it was not" if recovered_s is None else f"it was after {recovered_s:.0f} s"
-        rules.append(stated(RECOVERS, trial, freed, holds=recovered_s is not None))
-    units = {FAILED: "", FITTED: "", EVICTED: "", RECOVERED_S: "s"}
-    return Findings(
-        observed=f"When {trial.head.title}, {said}.",
-        rules=tuple(rules),
-        figures=tuple(
-            Measurement(label=name, measured=figures[name], unit=unit)
-            for name, unit in units.items()
-            if name in figures
-        ),
-    )
+        numbers = {"free_after_s": recovered_s}
+        yield RECOVERS.judge(trial, numbers=numbers, holds=recovered_s is not None)
+        yield observe("Then {keys_that_fitted:small key} fitted.")
 
 
 class SmallDisks(Experiment):
@@ -145,13 +139,8 @@ class SmallDisks(Experiment):
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
         """Hints are dropped for space, and reads across regions may be stale."""
-        rules = (
-            fault_effects.probes_passed,
-            fault_effects.check,
-            lost_writes.check,
-            resurrection.check,
-        )
-        return [rule(trial) for rule in (*rules, convergence.check, health.check)]
+        checks = (fault_effects.probes_passed, fault_effects.check, lost_writes.check)
+        return [f(trial) for f in (*checks, resurrection.check, convergence.check, health.check)]
 
 
 class _Writer:

@@ -1,25 +1,28 @@
 """E27: random load and faults, drawn from a seed, for any duration."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement, RuleOutcome, Table
+from chaos.checkers.findings import Finding, Measurement, Table, observe
+from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import RecordedFault, Recording, Trial
-from chaos.checkers.rules import staleness
+from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET
 from chaos.checkers.rules.last_write_wins import lost_updates
+from chaos.checkers.rules.staleness import by_mode, read_checks, staleness
 from chaos.checkers.support.counters import MENDED, READ_REPAIRS, rise
-from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.messages import counted
+from chaos.checkers.support.objects import by_object
 from chaos.experiments.catalogue.soak_plan import ROUND_S, SPARE, draw
-from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.availability import TAIL_S, percent_ok
+from chaos.experiments.experiment import Experiment, all_trials, each_trial
+from chaos.experiments.measurements.availability import TAIL_S, unanswered
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan, crew
 from chaos.experiments.trial.run_plan import play
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
+from chaos.report.times import percent_ok
 from chaos.workloads.write_once import Once
 
 CALM_S: Final = 3.0
@@ -28,7 +31,9 @@ WELL_S: Final = 2.0
 """In this last part of the load, requests must be answered again."""
 
 WELL_PERCENT: Final = 95.0
-RECOVERED: Final = "once all is healed, requests are answered again"
+RECOVERED: Final = Rule(
+    "once all is healed, requests are answered again", "request", needs_cases=True
+)
 
 CREW: Final = crew({"all": NODES})
 
@@ -46,6 +51,72 @@ _FOUND: Final[Mapping[str, tuple[str, ...]]] = {
     "replies too late": ("replies_late_total",),
 }
 """Counters that should rise in a soak. If none does, the round tested little."""
+
+
+def recovered(trial: Trial) -> RuleOutcome:
+    """Check that requests are answered again, some seconds after the last fault."""
+    quiet_s = trial.head.mark_s("quiet") or 0.0
+    since_s = max(quiet_s - WELL_S - TAIL_S, trial.head.mark_s("healed") or 0.0)
+    asked = [op for op in trial.operations if since_s <= op.intended_s < quiet_s - TAIL_S]
+    numbers = {"answered_percent": percent_ok(asked), "needed_percent": WELL_PERCENT}
+    return RECOVERED.judge(trial, len(asked), numbers, breaches=unanswered(asked, WELL_PERCENT))
+
+
+@each_trial
+def measure_round(trial: Trial) -> Iterator[Finding]:
+    """Whether the cluster recovered, and what the round cost its clients."""
+    yield recovered(trial)
+    yield Measurement("requests_answered_percent", percent_ok(trial.operations))
+    for mode, found in by_mode(read_checks(trial.operations, trial.head.modes)).items():
+        yield Measurement("stale_reads_percent", found.percent, group=mode)
+    if (lost := lost_updates(trial)).acked:
+        yield Measurement("dropped_by_last_write_wins_percent", lost.share)
+    yield Measurement("replicas_equal_after_the_last_request_s", trial.head.converged_after_s)
+
+
+@all_trials
+def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
+    """What was broken, what the nodes did about it, and what clients did."""
+    kinds = Counter(fault.kind for trial in trials for fault in trial.head.faults)
+    asked = [op for trial in trials for op in trial.operations]
+    seen = [read for trial in trials for read in read_checks(trial.operations, trial.head.modes)]
+    yield observe(
+        "{faults:fault} ({kinds}) in {rounds:round}. In the whole run,"
+        " {answered_percent} of {requests:request} were answered and {stale_percent} of reads were"
+        " stale.",
+        faults=kinds.total(),
+        kinds=dict(kinds.most_common()),
+        rounds=len(trials),
+        answered_percent=percent_ok(asked),
+        requests=len(asked),
+        stale_percent=staleness(seen).percent,
+    )
+    if None in (took_s := [trial.head.converged_after_s for trial in trials]):
+        yield observe("In one round replicas were not seen equal again.")
+    else:
+        equal_s = max(filter(None, took_s), default=0.0)
+        yield observe("Replicas were equal within {equal_s} of the last request.", equal_s=equal_s)
+    faults = [
+        {"round": trial.head.title, "from_s": fault.began.until_s}
+        | {"until_s": fault.ended.until_s if fault.ended else "the end"}
+        | {"kind": fault.kind, "what": fault.said}
+        for trial in trials
+        for fault in sorted(trial.head.faults, key=lambda fault: fault.began.until_s)
+    ]
+    yield Table("What was broken", "The faults as they happened, since the round began.", faults)
+    yield Table(
+        "What the nodes did about it",
+        "Counted by the nodes. If all are zero, the round tested little.",
+        [{"": name, **{t.head.title: rise(t, of) for t in trials}} for name, of in _FOUND.items()],
+    )
+    loads = [
+        {"round": trial.head.title, "workload": workload, "mode": mode, "keys": len(by_object(own))}
+        | {"requests": len(own), "answered_percent": percent_ok(own)}
+        for trial in trials
+        for workload, mode in sorted({(op.workload, op.mode) for op in trial.operations})
+        if (own := [op for op in trial.operations if (op.workload, op.mode) == (workload, mode)])
+    ]
+    yield Table("What clients did", "The load that the seed drew, over the whole round.", loads)
 
 
 class Soak(Experiment):
@@ -74,6 +145,7 @@ class Soak(Experiment):
     )
     meets = (SIBLINGS, HINT, REPAIR, UNMET)
     predicted = "Nothing: the faults are random, so only the rules are checked."
+    expect = (measure_round, summarize_rounds)
 
     def __init__(self, duration_s: float = ROUND_S) -> None:
         """`duration_s` is the time with faults, over all rounds."""
@@ -121,18 +193,6 @@ class Soak(Experiment):
 
         await play(stage, then=date)
 
-    def conclude(self, recording: Recording) -> Findings:
-        return Findings(
-            observed=_in_words(recording.trials),
-            rules=tuple(recovered(trial) for trial in recording.trials),
-            figures=tuple(figure for trial in recording.trials for figure in _figures(trial)),
-            tables=(
-                _schedule(recording.trials),
-                _set_going(recording.trials),
-                _asked(recording.trials),
-            ),
-        )
-
 
 def _announce(stage: TrialContext) -> None:
     """Show and record the load and settings that were drawn."""
@@ -157,121 +217,3 @@ async def _date(stage: TrialContext, node: str, dated: Once) -> None:
     ]
     client = stage.clients[CREW[0].name]
     await dated.write(client, node, here, _DATED)
-
-
-# ---- concluding
-
-
-def recovered(trial: Trial) -> RuleOutcome:
-    """Check that requests are answered again, some seconds after the last fault."""
-    quiet_s = trial.head.mark_s("quiet") or 0.0
-    since_s = max(quiet_s - WELL_S - TAIL_S, trial.head.mark_s("healed") or 0.0)
-    asked = [op for op in trial.operations if since_s <= op.intended_s < quiet_s - TAIL_S]
-    failed = [op for op in asked if not op.is_answered]
-    answered = percent_ok(asked)
-    is_well = answered is not None and answered >= WELL_PERCENT
-    return ruled(
-        RECOVERED,
-        trial,
-        kept=f"{answered or 0:.1f} % of {counted(len(asked), 'request')} were answered in the last"
-        f" {WELL_S:g} s of the load; at least {WELL_PERCENT:g} % must be",
-        broken=f"of {counted(len(asked), 'request')} were not answered",
-        breaches=[]
-        if is_well
-        else [Breach(f"{told(op)}: {op.error or op.status}", (op.index,)) for op in failed],
-        unknown=[] if asked else ["nothing was asked after the last fault"],
-    )
-
-
-def _in_words(trials: Sequence[Trial]) -> str:
-    kinds = Counter(fault.kind for trial in trials for fault in trial.head.faults)
-    listed = ", ".join(f"{kind} {count}" for kind, count in kinds.most_common())
-    asked = [op for trial in trials for op in trial.operations]
-    seen = [
-        s for trial in trials for s in staleness.read_checks(trial.operations, trial.head.modes)
-    ]
-    slowest_s = [trial.head.converged_after_s for trial in trials]
-    healed = (
-        "in one round replicas were not seen equal again"
-        if None in slowest_s
-        else f"replicas were equal within {max(filter(None, slowest_s), default=0.0):.1f} s of the"
-        " last request"
-    )
-    return (
-        f"{counted(kinds.total(), 'fault')} ({listed}) in {counted(len(trials), 'round')}. In"
-        f" the whole run, {percent_ok(asked) or 0:.1f} % of {counted(len(asked), 'request')} were"
-        f" answered and {staleness.staleness(seen).percent:.1f} % of reads were stale; {healed}."
-    )
-
-
-def _figures(trial: Trial) -> list[Measurement]:
-    lost = lost_updates(trial)
-    of_clocks = [
-        Measurement(
-            label="dropped by last-write-wins", measured=lost.share, unit="%", trial=trial.name
-        )
-    ]
-    return [
-        Measurement(
-            label="requests answered",
-            measured=percent_ok(trial.operations),
-            unit="%",
-            trial=trial.name,
-        ),
-        *staleness.figures(trial),
-        *(of_clocks if lost.acked else ()),
-        Measurement(
-            label="replicas equal, after the last request",
-            measured=trial.head.converged_after_s,
-            unit="s",
-            trial=trial.name,
-        ),
-    ]
-
-
-def _schedule(trials: Sequence[Trial]) -> Table:
-    rows = (
-        (trial.head.title, f"{fault.began.until_s:.1f}", _until(fault), fault.kind, fault.said)
-        for trial in trials
-        for fault in sorted(trial.head.faults, key=lambda fault: fault.began.until_s)
-    )
-    return Table(
-        title="What was broken",
-        said="The faults as they happened, in seconds since the round began.",
-        columns=("round", "from", "until", "kind", "what"),
-        rows=tuple(rows),
-    )
-
-
-def _until(fault: RecordedFault) -> str:
-    return "the end" if fault.ended is None else f"{fault.ended.until_s:.1f}"
-
-
-def _set_going(trials: Sequence[Trial]) -> Table:
-    return Table(
-        title="What the nodes did about it",
-        said="Counted by the nodes. If all are zero, the round tested little.",
-        columns=("", *(trial.head.title for trial in trials)),
-        rows=tuple(
-            (name, *(f"{rise(trial, counters):.0f}" for trial in trials))
-            for name, counters in _FOUND.items()
-        ),
-    )
-
-
-def _asked(trials: Sequence[Trial]) -> Table:
-    """What clients did, by workload and mode."""
-    rows = []
-    for trial in trials:
-        groups = Counter((op.workload, op.mode) for op in trial.operations)
-        for (workload, mode), asked in sorted(groups.items()):
-            own = [op for op in trial.operations if (op.workload, op.mode) == (workload, mode)]
-            objects = len({op.place for op in own})
-            answered = f"{percent_ok(own) or 0:.1f}"
-            rows.append((trial.head.title, workload, mode, str(objects), str(asked), answered))
-    return Table(
-        title="What clients did",
-        said="The load that the seed drew, over the whole round.",
-        columns=("round", "workload", "mode", "keys", "requests", "answered, %"),
-        rows=tuple(rows),
-    )

@@ -4,10 +4,9 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.support.messages import Breach, ruled
 from chaos.clusters.cluster import OLD_DISKS_REFUSED
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import by_phase
@@ -138,12 +137,8 @@ class TimedKills(Experiment):
 def old_disk_refused(trial: Trial) -> RuleOutcome:
     """Whether the node exited on its old disk."""
     has_run = trial.head.figures.get(OLD_DISKS_REFUSED) == 0
-    return ruled(
-        "a node does not run on an old disk",
-        trial,
-        kept="no node went on running on one",
-        breaches=[Breach("the node went on running on its old disk")] * has_run,
-    )
+    rule = Rule("a node does not run on an old disk")
+    return rule.judge(trial, numbers={"nodes_that_ran_on": int(has_run)}, holds=not has_run)
 
 
 class BadDisks(Experiment):

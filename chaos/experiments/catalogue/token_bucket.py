@@ -1,21 +1,22 @@
 """E45: a token bucket is used through every node, while its coordinator loses a link or dies."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement, RuleOutcome
+from chaos.checkers.findings import Finding, Measurement, observe
+from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.commands import Verb
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import broken, noticed
 from chaos.checkers.rules import commands
-from chaos.checkers.support.messages import listed, stated
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import TAIL_S, outage_s, percent_ok
+from chaos.experiments.measurements.availability import TAIL_S, outage_s
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import AROUND_S, NODES, ClientPlan, TrialPlan, in_each
 from chaos.experiments.trial.run_plan import traffics_of
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
+from chaos.report.times import percent_ok
 from chaos.workloads.commands import NumberCommands
 from chaos.workloads.redis_clients import REDIS
 
@@ -26,36 +27,34 @@ KILLED_S: Final = 2.0
 ANSWERED_PERCENT_MIN: Final = 99.0
 OUTAGE_S_MAX: Final = 1.0
 
-ANSWERED: Final = "each node answers 99 % of the calls once the fault is detected"
-SERVED_AGAIN: Final = "the key is served again within a second of the kill"
+ANSWERED: Final = Rule("each node answers 99 % of the calls once the fault is detected", "call")
+SERVED_AGAIN: Final = Rule("the key is served again within a second of the kill")
 
 
 @each_trial
-def service(trial: Trial) -> Findings:
+def service(trial: Trial) -> Iterator[Finding]:
     """How many calls the nodes that ran have answered, and the longest time without an answer."""
     whole, known = broken(trial), noticed(trial)
     if whole is None or known is None:
-        return Findings(observed="", rules=(stated(ANSWERED, trial, "", unknown="no fault"),))
+        yield ANSWERED.judge(trial, unknown="no fault")
+        return
     nodes = [node for node in trial.head.nodes if node not in trial.head.faults[0].targets]
     late = list(known._replace(until_s=known.until_s - TAIL_S).of(trial))
     shares = {node: percent_ok(op for op in late if op.node == node) or 0.0 for node in nodes}
-    said = listed([f"{share:.1f} % through {node}" for node, share in shares.items()])
-    rules = [stated(ANSWERED, trial, said, holds=min(shares.values()) >= ANSWERED_PERCENT_MIN)]
+    numbers = {f"through_{node}_percent": share for node, share in shares.items()}
+    yield ANSWERED.judge(
+        trial, len(late), numbers, holds=min(shares.values()) >= ANSWERED_PERCENT_MIN
+    )
     calls = [op for op in whole.of(trial) if op.node in nodes]
     pause_s = outage_s([op for op in calls if op.is_answered], whole)
     if trial.name == KILLED:
-        paused = f"no call was answered for {pause_s:.2f} s"
-        rules.append(stated(SERVED_AGAIN, trial, paused, holds=pause_s <= OUTAGE_S_MAX))
-    return Findings(
-        observed=f"Once it was known that {trial.head.title}, calls were answered: {said}.",
-        rules=tuple(rules),
-        figures=(
-            Measurement(
-                label="answered since the fault began", measured=percent_ok(calls), unit="%"
-            ),
-            Measurement(label="longest time without an answer", measured=1000 * pause_s, unit="ms"),
-        ),
-    )
+        yield SERVED_AGAIN.judge(
+            trial, numbers={"outage_s": pause_s}, holds=pause_s <= OUTAGE_S_MAX
+        )
+    yield Measurement("answered_since_the_fault_began_percent", percent_ok(calls))
+    yield Measurement("longest_time_without_an_answer_ms", 1000 * pause_s)
+    template = "Once it was known that {title}, calls were answered: {answered_percent:through}."
+    yield observe(template, title=trial.head.title, answered_percent=shares)
 
 
 def counted_once(trial: Trial) -> RuleOutcome:

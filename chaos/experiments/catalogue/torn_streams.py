@@ -5,20 +5,22 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement, RuleOutcome, Table
+from chaos.checkers.findings import Finding, Measurement, Observation, Table, measure
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import Window, broken
-from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.recordings.windows import Window, broken, sent_in
+from chaos.checkers.support.messages import told
 from chaos.clusters.host.open_files import open_files
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import TAIL_S, failures, percent_ok
+from chaos.experiments.measurements.availability import TAIL_S, unanswered
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
 from chaos.experiments.trial.run_plan import play
 from chaos.faults.fault import Fault
 from chaos.faults.links import Link, Stream, all_links
 from chaos.faults.schedule import ScheduledFault
+from chaos.report.times import percent_ok
 from chaos.workloads.clients.lab_client import NEVER_RETURNED
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.registers import Registers
@@ -41,9 +43,9 @@ FILES_MORE_MAX: Final = 10
 BEFORE: Final = "files open before, "
 AFTERWARDS: Final = "files open after, "
 
-CLASSIFIED: Final = "every request ends with a result or a reason"
-RECOVERS: Final = "connections recover"
-CLOSED: Final = "nodes close torn connections"
+CLASSIFIED: Final = Rule("every request ends with a result or a reason", "request")
+RECOVERS: Final = Rule("connections recover", "later request", needs_cases=True)
+CLOSED: Final = Rule("nodes close torn connections", "node")
 
 _BYTES: Final = (1, 10, 60, 200, 600, 2000, 6000)
 """What a connection carries before it ends: part of a frame's head, of a handshake, and so on."""
@@ -57,24 +59,20 @@ _OPTIONS: Final[Mapping[str, tuple[str, Sequence[int]]]] = {
 
 
 @each_trial
-def errors_and_recovery(trial: Trial) -> Findings:
+def errors_and_recovery(trial: Trial) -> Iterator[Finding]:
     """How requests failed while streams were torn, and whether all recovered."""
-    torn, after = [*(broken(trial) or Window(0, 0)).of(trial)], _after(trial)
+    torn, after = sent_in(trial, broken(trial)), _after(trial)
     failed = [op for op in torn if op.outcome is not Outcome.OK]
     unknown = sum(op.outcome is Outcome.INFO for op in failed)
-    return Findings(
-        observed=f"Of {counted(len(torn), 'request')} in {len(trial.head.faults)} turns,"
-        f" {percent_ok(torn) or 0:.0f} % were answered; {len(failed) - unknown} were refused and"
-        f" {unknown} have an unknown outcome. From {RECOVERED_S:g} s after the last turn on,"
-        f" {percent_ok(after) or 0:.1f} % were answered.",
-        rules=(_classified(trial), _recovers(trial), *_closed(trial)),
-        figures=(
-            Measurement("answered while streams were torn", percent_ok(torn), "%"),
-            Measurement("answered afterwards", percent_ok(after), "%"),
-            Measurement("refused", len(failed) - unknown),
-            Measurement("unknown", unknown),
-        ),
-        tables=(_table(failed),),
+    yield from (_classified(trial), _recovers(trial), *_closed(trial), _table(failed))
+    yield Measurement("answered_while_streams_were_torn_percent", percent_ok(torn))
+    yield Measurement("answered_afterwards_percent", percent_ok(after))
+    yield from measure(refused=len(failed) - unknown, unknown=unknown)
+    yield Observation(
+        "Of {requests:request} in {turns:turn}, {answered_while_streams_were_torn_percent} were"
+        " answered; {refused} were refused and {unknown} have an unknown outcome. From {from_s}"
+        " after the last turn on, {answered_afterwards_percent} were answered.",
+        {"requests": len(torn), "turns": len(trial.head.faults), "from_s": RECOVERED_S},
     )
 
 
@@ -161,40 +159,26 @@ def _classified(trial: Trial) -> RuleOutcome:
         or op.status == 500
         or (op.outcome is not Outcome.OK and not op.error)
     ]
-    failed = [op for op in trial.operations if op.outcome is not Outcome.OK]
-    return ruled(
-        CLASSIFIED,
-        trial,
-        kept=f"{counted(len(trial.operations), 'request')}, {len(failed)} of them without success,"
-        " and each of these says why; none got a 500",
-        breaches=odd,
-        unknown=[] if failed else ["no request failed, so nothing was torn"],
-    )
+    count = len(trial.operations)
+    failed = sum(op.outcome is not Outcome.OK for op in trial.operations)
+    unknown = "" if failed else "no request failed, so nothing was torn"
+    return CLASSIFIED.judge(trial, count, {"failed": failed}, breaches=odd, unknown=unknown)
 
 
 def _recovers(trial: Trial) -> RuleOutcome:
     asked, peers = _after(trial), len(trial.head.nodes) - 1
-    answered = percent_ok(asked)
     healed_s = trial.head.mark_s("healed") or 0.0
     looks = [sample for sample in trial.samples if sample.at_s >= healed_s + RECOVERED_S]
     lonely = [
-        Breach(f"{node} was connected to {seen['peers_connected']:.0f} of {peers} peers")
+        Breach(f"{node} was connected to {seen['peers_connected']:.0f} peers", node=node)
         for sample in looks[-1:]
         for node, seen in sorted(sample.nodes.items())
         if seen["peers_connected"] < peers
     ]
-    failing = []
-    if answered is not None and answered < ANSWERED_MIN:
-        failing.append(Breach(f"only {answered:.1f} % of requests were answered", failures(asked)))
-    return ruled(
-        RECOVERS,
-        trial,
-        kept=f"in the end all nodes were connected to all {peers} others, and of"
-        f" {counted(len(asked), 'request')} from {RECOVERED_S:g} s after the last turn on"
-        f" {answered or 0:.1f} % were answered",
-        breaches=[*lonely, *failing],
-        unknown=[] if asked and looks else ["no request or no sample came afterwards"],
-    )
+    numbers = {"answered_percent": percent_ok(asked)}
+    breaches = [*lonely, *unanswered(asked, ANSWERED_MIN)]
+    unknown = "" if looks else "no sample came afterwards"
+    return RECOVERS.judge(trial, len(asked), numbers, breaches=breaches, unknown=unknown)
 
 
 async def _count_files(stage: TrialContext, label: str) -> None:
@@ -212,39 +196,29 @@ def _closed(trial: Trial) -> Iterator[RuleOutcome]:
         for node in trial.head.nodes
         if {BEFORE + node, AFTERWARDS + node} <= trial.head.figures.keys()
     }
-    if not found:
-        return
-    listed = ", ".join(f"{node} {before} and {after}" for node, (before, after) in found.items())
-    yield ruled(
-        CLOSED,
-        trial,
-        kept=f"files open before and after, clients' connections not counted: {listed}",
-        breaches=[
-            Breach(f"{node} had {before} files open before and {after} after")
-            for node, (before, after) in found.items()
-            if after > before + FILES_MORE_MAX
-        ],
-    )
+    more = {f"more_open_files_on_{node}": after - before for node, (before, after) in found.items()}
+    if more:
+        yield CLOSED.judge(trial, len(more), more, holds=max(more.values()) <= FILES_MORE_MAX)
 
 
 def _table(failed: Sequence[Operation]) -> Table:
     kinds: dict[tuple[str, int | None], list[Operation]] = {}
     for operation in failed:
         kinds.setdefault((kind_of(operation), operation.status), []).append(operation)
-    return Table.of(
+    return Table(
         "Errors by kind",
         "While streams were torn. A write is refused only if none of it can have reached a replica."
         " Other failed writes have an unknown outcome, and may appear later.",
-        (
+        [
             {
                 "error": kind,
-                "HTTP status": status or "none",
+                "HTTP_status": status or "none",
                 "reads": sum(not op.is_write for op in own),
-                "writes, refused": sum(op.is_write and op.outcome is Outcome.FAIL for op in own),
-                "writes, unknown": sum(op.is_write and op.outcome is Outcome.INFO for op in own),
+                "refused_writes": sum(op.is_write and op.outcome is Outcome.FAIL for op in own),
+                "unknown_writes": sum(op.is_write and op.outcome is Outcome.INFO for op in own),
             }
             for (kind, status), own in sorted(kinds.items(), key=lambda item: -len(item[1]))
-        ),
+        ],
     )
 
 

@@ -4,17 +4,19 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Findings, Lanes, Measurement, RuleOutcome
+from chaos.checkers.findings import Finding, Lanes, Measurement, observe
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.messages import Breach, counted, ruled, told
-from chaos.checkers.support.missed_writes import acknowledged, by_object
+from chaos.checkers.support.messages import told
+from chaos.checkers.support.missed_writes import acknowledged
+from chaos.checkers.support.objects import by_object
 from chaos.checkers.support.spans import core
 from chaos.clusters.host.waiting import until
 from chaos.experiments.catalogue.half_split import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.additions import NOTHING_LOST, left, nothing_lost
+from chaos.experiments.measurements.additions import left, nothing_lost
 from chaos.experiments.measurements.availability import suspicions
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
@@ -38,9 +40,10 @@ ROUND_S_MAX: Final = 10.0
 GROUPS: Final = 3
 """The keys take their turns in groups, so that two writes of a key are less than a second apart."""
 
-KEPT: Final = NOTHING_LOST
-ORDERED: Final = "a write replaces what its node has seen, whatever its clock says"
-TRUSTED: Final = "no node is suspected because of a wrong clock"
+ORDERED: Final = Rule(
+    "a write replaces what its node has seen, whatever its clock says", "write", needs_cases=True
+)
+TRUSTED: Final = Rule("no node is suspected because of a wrong clock", "sample", needs_cases=True)
 
 
 class Later(NamedTuple):
@@ -52,7 +55,7 @@ class Later(NamedTuple):
 
 
 @each_trial
-def which_write_stays(trial: Trial) -> Findings:
+def which_write_stays(trial: Trial) -> Iterator[Finding]:
     """Whether the later of two writes stayed, by the clock of its node."""
     [_, cut] = trial.head.faults
     torn, seen = _later(trial, LAST, core(cut)), _later(trial, SEEN, Window(0, math.inf))
@@ -62,21 +65,16 @@ def which_write_stays(trial: Trial) -> Findings:
         f"across the split, through {RIGHT} (right clock)": (_by(NEAR, torn), 100.0),
         f"across the split, through {' '.join(SIDES['B'])}": (_by(FAR, torn), 100.0),
     }
-    counts = {said: (sum(one.stays for one in own), len(own)) for said, (own, _) in groups.items()}
-    stayed = "; ".join(f"{stays} of {keys} {said}" for said, (stays, keys) in counts.items())
     kept = nothing_lost(trial)
-    return Findings(
-        observed=f"How often the later write stayed, with last write wins: {stayed}. With siblings,"
-        f" {kept.said}.",
-        rules=(kept, _ordered(trial, seen), _trusted(trial, cut)),
-        figures=tuple(
-            Measurement(
-                f"later writes that stay: {said}", percent(*counts[said]), "%", predicted, 0.0
-            )
-            for said, (_, predicted) in groups.items()
-        ),
-        lanes=tuple(_lanes(trial, torn)),
-    )
+    yield from (kept, _ordered(trial, seen), _trusted(trial, cut), *_lanes(trial, torn))
+    yield observe("With last write wins, the later write stayed:")
+    for group, (own, predicted) in groups.items():
+        stayed = sum(one.stays for one in own)
+        share = percent(stayed, len(own))
+        yield Measurement("later_writes_that_stay_percent", share, predicted, 0.0, group=group)
+        yield observe("{stayed} of {keys} {group};", stayed=stayed, keys=len(own), group=group)
+    template = "with siblings, {lost} of {added:acknowledged addition} were lost."
+    yield observe(template, lost=len(kept.breaches), added=kept.checked)
 
 
 class WrongClock(Experiment):
@@ -216,34 +214,19 @@ def _by(client: str, later: Sequence[Later]) -> list[Later]:
 def _ordered(trial: Trial, seen: Sequence[Later]) -> RuleOutcome:
     """All primaries had the earlier write, so the node with the slow clock had it as well."""
     slow = _by(SLOW, seen)
-    return ruled(
-        ORDERED,
-        trial,
-        kept=f"all {counted(len(slow), 'write')} through {WRONG} replaced what {WRONG} had seen,"
-        f" though its clock was {-OFF_S:g} s behind",
-        breaches=[
-            Breach(
-                f"{told(one.write)} lost to the earlier {told(one.before)}",
-                (one.before.index, one.write.index),
-            )
-            for one in slow
-            if not one.stays
-        ],
-        unknown=[] if slow else [f"nobody replaced anything through {WRONG}"],
-    )
+    breaches = [
+        Breach(f"{told(write)} lost to the earlier {told(before)}", (before.index, write.index))
+        for write, before, stays in slow
+        if not stays
+    ]
+    return ORDERED.judge(trial, len(slow), breaches=breaches)
 
 
 def _trusted(trial: Trial, cut: RecordedFault) -> RuleOutcome:
     """From the node's restart until the split, all nodes see each other as up."""
     settled_s = min((m.at_s for m in trial.head.marks if m.name == "settled"), default=math.inf)
     samples, breaches = suspicions(trial, Window(settled_s, cut.began.from_s))
-    return ruled(
-        TRUSTED,
-        trial,
-        kept=f"all nodes saw each other as up in {counted(samples, 'sample')} before the split",
-        breaches=breaches,
-        unknown=[] if samples else ["no sample was taken while only the clock was wrong"],
-    )
+    return TRUSTED.judge(trial, samples, breaches=breaches)
 
 
 def _lanes(trial: Trial, torn: Sequence[Later]) -> Iterator[Lanes]:
@@ -255,7 +238,7 @@ def _lanes(trial: Trial, torn: Sequence[Later]) -> Iterator[Lanes]:
     yield Lanes(
         trial=trial.name,
         title=f"How the later write of {write.key} lost",
-        said=f"{before.client} wrote #{before.index} on side {before.side} and was told at"
+        description=f"{before.client} wrote #{before.index} on side {before.side} and was told at"
         f" {before.returned_s:.3f} s that it is stored. {write.client} wrote #{write.index} through"
         f" {write.node} on side {write.side}, {write.invoked_s - before.returned_s:.1f} s later."
         f" {write.node} had not seen the other, and its clock was {-OFF_S:g} s behind: when the"

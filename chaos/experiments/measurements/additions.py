@@ -3,14 +3,17 @@
 from collections.abc import Sequence
 from typing import Final
 
-from chaos.checkers.findings import Measurement, RuleOutcome
+from chaos.checkers.findings import Measurement
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.messages import told
 from chaos.checkers.support.objects import Place, by_object, ending
 from chaos.workloads.elements import SetOutcome, held, set_outcome
 
-NOTHING_LOST: Final = "with siblings no acknowledged addition is lost"
+NOTHING_LOST: Final = Rule(
+    "with siblings no acknowledged addition is lost", "addition", is_safety=True, needs_cases=True
+)
 
 _CALLED: Final = {Conflicts.SIBLINGS: "siblings", Conflicts.LWW: "last write wins"}
 
@@ -41,25 +44,18 @@ def nothing_lost(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
     modes = [mode for mode in trial.head.modes if mode.conflicts is Conflicts.SIBLINGS]
     found = [one for mode in modes for one in sets_of(trial, mode)]
     added = sum(len(one.acknowledged) for one in found)
-    return ruled(
-        NOTHING_LOST,
-        trial,
-        is_safety=True,
-        kept=f"all {counted(added, 'acknowledged addition')} are in their sets in the end",
-        broken=f"of {counted(added, 'acknowledged addition')} lost",
-        breaches=[
-            Breach(
-                f"element {loss.element}, added by {told(operations[loss.write])}, is gone",
-                (loss.write,) if loss.missed_by is None else (loss.write, loss.missed_by),
-            )
-            for one in found
-            for loss in one.losses
-        ],
-        unknown=unknown or ([] if added else ["nothing was added to any set"]),
-    )
+    breaches = [
+        Breach(
+            f"element {loss.element}, added by {told(operations[loss.write])}, is gone",
+            (loss.write,) if loss.missed_by is None else (loss.write, loss.missed_by),
+        )
+        for one in found
+        for loss in one.losses
+    ]
+    return NOTHING_LOST.judge(trial, added, breaches=breaches, unknown=unknown)
 
 
-def lost_figure(label: str, mode: ConsistencyMode, lost: float | None) -> Measurement:
+def lost_figure(name: str, group: str, mode: ConsistencyMode, lost: float | None) -> Measurement:
     """A percentage of lost additions, which is predicted to be 0 with siblings."""
     none = 0.0 if mode.conflicts is Conflicts.SIBLINGS else None
-    return Measurement(label, lost, "%", predicted=none, tolerance=none)
+    return Measurement(name, lost, predicted=none, tolerance=none, group=group)

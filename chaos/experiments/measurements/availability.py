@@ -4,25 +4,21 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import Final
 
-from chaos.checkers.findings import Availability, Findings, RuleOutcome
-from chaos.checkers.predictions.availability import (
-    READ,
-    WRITE,
-    Reaches,
-    asked_in,
-    predicted_percent,
-    reached,
-)
+from chaos.checkers.findings import Availability, Findings, collect_findings, observe
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
+from chaos.checkers.predictions import availability as predictions
+from chaos.checkers.predictions.availability import READ, WRITE, Reaches
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import Window, noticed, unnoticed
+from chaos.checkers.recordings.windows import Window, noticed, sent_in, unnoticed
 from chaos.checkers.support.arrivals import OVERFULL
-from chaos.checkers.support.messages import Breach, counted, listed, ruled
-from chaos.report.times import quantile
+from chaos.checkers.support.messages import counted, told
+from chaos.report.times import percent_ok, quantile
 from chaos.workloads.workload import PRELOAD
 
-_ALL: Final = 100.0
-_PLACES_TOLD_MAX: Final = 3
+ASKED: Final = Rule(
+    "every mode had requests on every side during the fault", "group", needs_cases=True
+)
 
 TAIL_S: Final = 0.3
 """The end of a fault is left out: a request that begins there may be answered after it."""
@@ -31,12 +27,6 @@ ACTIONS: Final[Mapping[str, Sequence[Action]]] = {
     READ: (Action.GET,),
     WRITE: (Action.PUT, Action.DELETE),
 }
-
-
-def percent_ok(operations: Iterable[Operation]) -> float | None:
-    """Percent of requests that were answered; None if there were none."""
-    answered = [operation.is_answered for operation in operations]
-    return 100 * sum(answered) / len(answered) if answered else None
 
 
 def outage_s(answered: Iterable[Operation], window: Window) -> float:
@@ -50,9 +40,12 @@ def quantile_ms(operations: Iterable[Operation], share: float) -> float | None:
     return quantile([1000 * op.latency_s for op in operations if op.outcome is Outcome.OK], share)
 
 
-def failures(operations: Iterable[Operation]) -> tuple[int, ...]:
-    """Indexes of the requests that did not succeed."""
-    return tuple(op.index for op in operations if op.outcome is not Outcome.OK)
+def unanswered(requests: Sequence[Operation], answered_percent_min: float = 100) -> list[Breach]:
+    """A breach for each request without an answer, unless enough of them had one."""
+    if (percent_ok(requests) or 0.0) >= answered_percent_min:
+        return []
+    failed = (op for op in requests if not op.is_answered)
+    return [Breach(f"{told(op)}: {op.error or op.status}", (op.index,)) for op in failed]
 
 
 def load_end_s(trial: Trial) -> float:
@@ -65,7 +58,7 @@ def suspicions(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
     members = len(trial.head.nodes)
     samples = [one for one in trial.samples if window.from_s <= one.at_s <= window.until_s]
     return len(samples), [
-        Breach(f"{node} saw only {seen['up']:.0f} of {members} nodes as up at {one.at_s:.1f} s")
+        Breach(f"{node} saw only {seen['up']:.0f} nodes as up at {one.at_s:.1f} s", node=node)
         for one in samples
         for node, seen in sorted(one.nodes.items())
         if seen.get("up", members) < members
@@ -85,11 +78,8 @@ def all_up_s(trial: Trial, from_s: float) -> float | None:
 def as_the_ring_says(trials: Sequence[Trial], *, tail_s: float = TAIL_S) -> Findings:
     """Compares the requests answered during a fault with what the keys' placement allows."""
     rows = availability(trials, tail_s=tail_s)
-    return Findings(
-        observed=availability_in_words(rows),
-        rules=tuple(asked_everywhere(trial, rows) for trial in trials if trial.head.faults),
-        availability=rows,
-    )
+    rules = [asked_everywhere(trial, rows) for trial in trials if trial.head.faults]
+    return collect_findings([observe("{availability}"), *rules, *rows])
 
 
 def availability(
@@ -105,7 +95,7 @@ def availability(
     return tuple(
         row
         for trial in trials
-        for reached_ in (reaches or reached(trial),)
+        for reached_ in (reaches or predictions.reached(trial),)
         for mode in trial.head.modes
         for side in (*trial.head.sides, "roaming")
         for action in ACTIONS
@@ -121,7 +111,7 @@ def _row(
     def asked(window: Window | None) -> list[Operation]:
         return [
             op
-            for op in (window.of(trial) if window else ())
+            for op in sent_in(trial, window)
             if (op.mode, op.side) == group and op.action in ACTIONS[action] and op.error != OVERFULL
         ]
 
@@ -137,14 +127,11 @@ def _row(
         action=action,
         measured=measured,
         measured_before=percent_ok(asked(unnoticed(trial))),
-        predicted=predicted_percent(
-            asked_in(counted, action), trial.head.placements, mode, action, reaches
+        predicted=predictions.predicted_percent(
+            predictions.asked_in(counted, action), trial.head.placements, mode, action, reaches
         ),
         requests=len(counted),
     )
-
-
-ASKED: Final = "every mode had requests on every side during the fault"
 
 
 def asked_everywhere(trial: Trial, rows: Iterable[Availability]) -> RuleOutcome:
@@ -157,56 +144,7 @@ def asked_everywhere(trial: Trial, rows: Iterable[Availability]) -> RuleOutcome:
         if op.action in actions and op.side in trial.head.sides and op.note != PRELOAD
     }
     unknown = [f"no {a} in mode {m} on side {s}" for m, s, a in sorted(asked - own.keys())]
-    unpredicted = [row for row in own.values() if row.predicted is None]
-    if unpredicted:
-        unknown.append(f"nothing is predicted for {counted(len(unpredicted), 'group')} of requests")
-    return ruled(
-        ASKED,
-        trial,
-        kept=f"each of {counted(len(own), 'group')} (mode, side, read or write) had at least"
-        f" {counted(min((row.requests for row in own.values()), default=0), 'request')}",
-        unknown=unknown or ([] if own else ["no request was sent"]),
-    )
-
-
-def availability_in_words(rows: Sequence[Availability]) -> str:
-    """The modes that were always answered, the worst of the others, and the prediction's error."""
-    if not rows:
-        return "No request was sent while a fault was known."
-    places = dict.fromkeys((row.trial, row.side) for row in rows)
-    if len(places) > _PLACES_TOLD_MAX:
-        said = [_answered(rows, "")]
-    else:
-        said = [
-            _answered(
-                [row for row in rows if (row.trial, row.side) == place], f"On side {place[1]}"
-            )
-            for place in places
-        ]
-    said[0] = f"Once the nodes had detected the fault: {said[0][0].lower()}{said[0][1:]}"
-    apart = [abs(row.measured - row.predicted) for row in rows if row.predicted is not None]
-    if apart:
-        most = max(apart)
-        said.append(
-            "These shares are exactly as predicted."
-            if round(most, 1) == 0
-            else f"The predictions are off by at most {most:.1f} percentage points."
-        )
-    return " ".join(said)
-
-
-def _answered(rows: Sequence[Availability], where: str) -> str:
-    worst = {
-        mode: min((row for row in rows if row.mode == mode), key=lambda row: row.measured)
-        for mode in dict.fromkeys(row.mode for row in rows)
-    }
-    whole = [mode for mode, row in worst.items() if row.measured == _ALL]
-    partly = [
-        f"{row.measured:.0f} % of {row.action}s with {mode}"
-        + ("" if where else f" ({row.trial}, side {row.side})")
-        for mode, row in worst.items()
-        if row.measured < _ALL
-    ]
-    said = [f"all requests were answered with {listed(whole)}"] if whole else []
-    said += [f"the lowest share answered was {listed(partly)}"] if partly else []
-    return f"{where or 'Over all sides'}, {'; '.join(said)}."
+    if unpredicted := sum(row.predicted is None for row in own.values()):
+        unknown.append(f"nothing is predicted for {counted(unpredicted, 'group')} of requests")
+    fewest = min((row.requests for row in own.values()), default=0)
+    return ASKED.judge(trial, len(own), {"fewest_requests": fewest}, unknown=unknown)

@@ -1,20 +1,22 @@
 """What clients saw in each phase of a trial, also while the members changed. Pure."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement, RuleOutcome, Table
+from chaos.checkers.findings import Finding, Measurement, Observation, Table, observe
+from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.rules.staleness import read_checks, within
 from chaos.checkers.support.arrivals import OVERFULL
-from chaos.checkers.support.messages import Breach, counted, ruled, told
 from chaos.checkers.support.spans import extent
-from chaos.experiments.measurements.availability import percent_ok, quantile_ms
+from chaos.experiments.experiment import each_trial
+from chaos.experiments.measurements.availability import quantile_ms, unanswered
+from chaos.report.times import percent_ok
 
-ENDED: Final = "the move ends, and every node that serves holds keys"
-ANSWERED: Final = "every request is answered"
+ENDED: Final = Rule("the move ends, and every node that serves holds keys", "node")
+ANSWERED: Final = Rule("every request is answered", "request", needs_cases=True)
 
 
 def phases(trial: Trial) -> dict[str, Window]:
@@ -40,37 +42,38 @@ def _faulty(trial: Trial) -> Window:
     return Window(min(span.from_s for span in spans), max(span.until_s for span in spans))
 
 
-def by_phase(trials: Sequence[Trial]) -> Findings:
+@each_trial
+def by_phase(trial: Trial) -> Iterator[Finding]:
     """How requests went before, during and after the faults."""
-    return Findings(
-        observed=" ".join(
-            f"From the start of the first fault to the end of the last ({trial.head.title},"
-            f" {window.said}): {_by_mode(trial, window)}. The tables also show later requests."
-            for trial in trials
-            if trial.head.faults and (window := _faulty(trial))
-        ),
-        tables=tuple(map(_table, trials)),
-    )
+    if trial.head.faults:
+        template = "From the first fault to the end of the last ({title}, {from_s} to {until_s}):"
+        yield observe(template, title=trial.head.title, **_faulty(trial)._asdict())
+        yield from _by_mode(trial, _faulty(trial))
+    yield _table(trial)
 
 
-def what_clients_saw(trials: Sequence[Trial]) -> Findings:
+@each_trial
+def what_clients_saw(trial: Trial) -> Iterator[Finding]:
     """Whether the move ended, and how requests went in each phase."""
-    return Findings(
-        observed=" ".join(map(_in_words, trials)),
-        rules=tuple(map(_ended, trials)),
-        figures=tuple(
-            Measurement(
-                label="duration of the move", measured=_took_s(one), unit="s", trial=one.name
-            )
-            for one in trials
-        ),
-        tables=tuple(map(_table, trials)),
-    )
+    head, took_s = trial.head, _took_s(trial)
+    serving = {state.node for state in trial.final}
+    holding = {state.node for state in trial.final if state.primary and state.digest}
+    breaches = [Breach("partitions still moved in the end")] if took_s is None else []
+    breaches += [Breach(f"{node} holds no key", node=node) for node in sorted(serving - holding)]
+    yield ENDED.judge(trial, len(serving), breaches=breaches)
+    yield Measurement("duration_of_the_move_s", took_s)
+    ending = "did not end" if took_s is None else "took {duration_of_the_move_s}"
+    yield observe(f"The move {ending} ({{title}}). From its start on:", title=head.title)
+    yield from _by_mode(trial, Window(head.mark_s("ordered") or head.duration_s, head.duration_s))
+    yield _table(trial)
 
 
-def all_answered(trials: Sequence[Trial]) -> Findings:
+@each_trial
+def all_answered(trial: Trial) -> Iterator[Finding]:
     """No request fails once the members are changed, or else once the fault is there."""
-    return Findings(rules=tuple(map(_answered, trials)))
+    since_s = trial.head.mark_s("ordered") or trial.head.mark_s("broken") or 0.0
+    asked = _sent(Window(since_s, trial.head.duration_s).of(trial))
+    yield ANSWERED.judge(trial, len(asked), {"from_s": since_s}, breaches=unanswered(asked))
 
 
 def _took_s(trial: Trial) -> float | None:
@@ -87,72 +90,40 @@ def _stale(trial: Trial, window: Window, mode: str, side: str | None = None) -> 
     return sum(read.is_stale for read in reads if read.mode == mode and side in (None, read.side))
 
 
-def _ended(trial: Trial) -> RuleOutcome:
-    serving = {state.node for state in trial.final}
-    holding = {state.node for state in trial.final if state.primary and state.digest}
-    unfinished = ["partitions still moved in the end"] if _took_s(trial) is None else []
-    return ruled(
-        ENDED,
-        trial,
-        kept=f"the keys are on {' '.join(sorted(holding))}",
-        broken="signs of an unfinished move",
-        breaches=[
-            *map(Breach, unfinished),
-            *(Breach(f"{node} holds no key") for node in sorted(serving - holding)),
-        ],
-    )
-
-
-def _answered(trial: Trial) -> RuleOutcome:
-    since_s = trial.head.mark_s("ordered") or trial.head.mark_s("broken") or 0.0
-    asked = _sent(Window(since_s, trial.head.duration_s).of(trial))
-    return ruled(
-        ANSWERED,
-        trial,
-        kept=f"all {counted(len(asked), 'request')} from {since_s:.1f} s on were answered",
-        broken=f"of {counted(len(asked), 'request')} failed",
-        breaches=[
-            Breach(f"{told(op)}: {op.error}", (op.index,)) for op in asked if not op.is_answered
-        ],
-        unknown=[] if asked else ["nobody asked for anything"],
-    )
-
-
-def _by_mode(trial: Trial, window: Window) -> str:
-    return "; ".join(
-        f"with {mode.name}, {sum(op.is_answered for op in asked)} of {len(asked)} requests were"
-        f" answered ({counted(_stale(trial, window, mode.name), 'stale read')})"
-        for mode in trial.head.modes
-        if (asked := _sent(op for op in window.of(trial) if op.mode == mode.name))
-    )
-
-
-def _in_words(trial: Trial) -> str:
-    ordered_s, took_s = trial.head.mark_s("ordered") or trial.head.duration_s, _took_s(trial)
-    modes = _by_mode(trial, Window(ordered_s, trial.head.duration_s))
-    ending = "did not end" if took_s is None else f"took {took_s:.1f} s"
-    return (
-        f"The move {ending} ({trial.head.title}). From its start to the end of the trial: {modes}."
-    )
+def _by_mode(trial: Trial, window: Window) -> Iterator[Observation]:
+    template = "With {mode}, {answered} of {sent} requests were answered ({stale:stale read})."
+    for mode in (mode.name for mode in trial.head.modes):
+        if asked := _sent(op for op in window.of(trial) if op.mode == mode):
+            answered, stale = sum(op.is_answered for op in asked), _stale(trial, window, mode)
+            yield observe(template, mode=mode, answered=answered, sent=len(asked), stale=stale)
 
 
 def _table(trial: Trial) -> Table:
-    rows = (
-        {"phase": phase, "time": window.said, "mode": mode.name, "side": side}
-        | {"requests": len(asked), "answered, %": f"{percent_ok(asked):.1f}"}
-        | {"stale reads": _stale(trial, window, mode.name, side)}
-        | {"p99, ms": "" if (p99_ms := quantile_ms(asked, 0.99)) is None else f"{p99_ms:.0f}"}
+    rows = [
+        {
+            "phase": phase,
+            "time_s": tuple(window),
+            "mode": mode.name,
+            "side": side,
+            "requests": len(asked),
+        }
+        | {"answered_percent": percent_ok(asked)}
+        | {
+            "stale_reads": _stale(trial, window, mode.name, side),
+            "p99_ms": quantile_ms(asked, 0.99),
+        }
         for phase, window in phases(trial).items()
         for mode in trial.head.modes
         for side in trial.head.sides or ["all"]
         if (
             asked := _sent(op for op in window.of(trial) if (op.mode, op.side) == (mode.name, side))
         )
-    )
-    return Table.of(
+    ]
+    return Table(
         f"What clients saw ({trial.name})",
         "Requests by the phase in which they were sent. With several faults, the phase “fault”"
         " includes the time between them. A read is stale if it missed a write that had been"
         " acknowledged on any side.",
         rows,
+        "{} to {}",
     )

@@ -1,17 +1,18 @@
 """Measurements that experiments with network splits share. Pure."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Findings, Measurement, Table
+from chaos.checkers.findings import Finding, Measurement, Table, observe
 from chaos.checkers.predictions.availability import asked_in, predicted_percent, reached
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window, noticed
+from chaos.checkers.recordings.windows import Window, noticed, sent_in
 from chaos.checkers.rules.staleness import ReadCheck, by_mode, by_mode_and_side, read_checks, within
 from chaos.checkers.support.counters import rise
-from chaos.checkers.support.messages import listed
-from chaos.experiments.measurements.availability import ACTIONS, TAIL_S, percent_ok
+from chaos.experiments.experiment import all_trials, each_trial
+from chaos.experiments.measurements.availability import ACTIONS, TAIL_S
+from chaos.report.times import percent_ok
 
 OPINIONS: Final = ("opinions_changed_total",)
 
@@ -27,56 +28,50 @@ def known(trial: Trial) -> Window | None:
 def by_coordinator(trial: Trial, action: str) -> Table:
     """The percentage of requests that each node answered, beside the prediction."""
     window, reaches = known(trial), reached(trial)
-    asked = [op for op in (window.of(trial) if window else ()) if op.action in ACTIONS[action]]
+    asked = [op for op in sent_in(trial, window) if op.action in ACTIONS[action]]
 
-    def cell(node: str, mode: ConsistencyMode) -> str:
+    def cell(node: str, mode: ConsistencyMode) -> tuple[float | None, float | None]:
         own = [op for op in asked if (op.node, op.mode) == (node, mode.name)]
-        measured, placed = percent_ok(own), trial.head.placements
-        predicted = predicted_percent(asked_in(own, action), placed, mode, action, reaches)
-        return "" if measured is None or predicted is None else f"{measured:.0f} / {predicted:.0f}"
+        sent, placed = asked_in(own, action), trial.head.placements
+        return percent_ok(own), predicted_percent(sent, placed, mode, action, reaches)
 
     nodes = trial.head.nodes
-    return Table.of(
+    return Table(
         f"{action.capitalize()}s by the node that was asked ({trial.name})",
         "Percent answered / percent predicted, once the split was detected. The nodes reach"
         " different parts of the cluster, so one can answer what another cannot.",
-        (
+        [
             {"asked": node, "reaches": " ".join(o for o in nodes if o == node or reaches(node, o))}
             | {mode.name: cell(node, mode) for mode in trial.head.modes}
             for node in nodes
-        ),
+        ],
     )
 
 
-def stale_table(trials: Sequence[Trial]) -> Table:
+@all_trials
+def stale_by_side(trials: Sequence[Trial]) -> Iterator[Finding]:
     """How many percent of the reads on each side were stale once the split was detected."""
+    stale = by_mode(read for trial in trials for read in _seen(trial))
+    yield observe(
+        "Stale reads from the detection of the split to its end: {stale_percent:with}.",
+        stale_percent={mode: of.percent for mode, of in stale.items() if of.stale},
+    )
     shares = {
-        (trial.name, *group): f"{one.percent:.1f} % of {one.reads}"
+        (trial.name, *group): (one.percent, one.reads)
         for trial in trials
         for group, one in by_mode_and_side(_seen(trial)).items()
     }
-    columns = [(trial.name, side) for trial in trials for side in trial.head.sides]
-    modes = dict.fromkeys(mode.name for trial in trials for mode in trial.head.modes)
-    return Table(
-        title="Stale reads during the split, once it was detected",
-        said="The share of the answered reads of each side. A read is stale if it misses a write"
-        " that had been acknowledged on any side.",
-        columns=("mode", *(f"side {side} ({trial})" for trial, side in columns)),
-        rows=tuple(
-            (mode, *(shares.get((trial, mode, side), "no read") for trial, side in columns))
-            for mode in modes
-        ),
+    sides = [(trial.name, side) for trial in trials for side in trial.head.sides]
+    yield Table(
+        "Stale reads during the split, once it was detected",
+        "The share of the answered reads of each side. A read is stale if it misses a write that"
+        " had been acknowledged on any side.",
+        [
+            {"mode": mode} | {f"side {s} ({t})": shares.get((t, mode, s)) for t, s in sides}
+            for mode in dict.fromkeys(mode.name for trial in trials for mode in trial.head.modes)
+        ],
+        "{} % of {}",
     )
-
-
-def stale_by_side(trials: Sequence[Trial]) -> Findings:
-    """How stale reads were on each side."""
-    stale = by_mode(read for trial in trials for read in _seen(trial))
-    shares = [f"{of.percent:.0f} % with {mode}" for mode, of in stale.items() if of.stale]
-    observed = (
-        f"Stale reads from the detection of the split to its end: {listed(shares) or 'none'}."
-    )
-    return Findings(observed=observed, tables=(stale_table(trials),))
 
 
 def _seen(trial: Trial) -> Sequence[ReadCheck]:
@@ -98,13 +93,9 @@ def changes_a_minute(trial: Trial) -> float | None:
     return 60 * changed / (until_s - from_s) / len(trial.head.nodes)
 
 
-def soon_known(trials: Sequence[Trial]) -> Findings:
-    """How long the nodes took to detect the split."""
-    return Findings(figures=tuple(map(until_known, trials)))
-
-
-def until_known(trial: Trial) -> Measurement:
-    """From the cut until every node acted on it."""
+@each_trial
+def soon_known(trial: Trial) -> Iterator[Finding]:
+    """How long it took from the cut until every node acted on it."""
     window, begun_s = noticed(trial), trial.head.faults[0].began.until_s
     took_s = None if window is None else window.from_s - begun_s
-    return Measurement("until every node had detected the split", took_s, "s", trial=trial.name)
+    yield Measurement("until_every_node_had_detected_the_split_s", took_s)

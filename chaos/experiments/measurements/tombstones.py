@@ -2,12 +2,12 @@
 
 from typing import Final
 
-from chaos.checkers.findings import RuleOutcome
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.support.causality import Causality
-from chaos.checkers.support.messages import Breach, at, counted, ruled, stated, told
-from chaos.checkers.support.missed_writes import Place, by_object, is_read
-from chaos.checkers.support.objects import states_by_place
+from chaos.checkers.support.messages import at, told
+from chaos.checkers.support.missed_writes import is_read
+from chaos.checkers.support.objects import Place, by_object, states_by_place
 from chaos.workloads.scripted_deletes import LOOK
 from chaos.workloads.workload import PRELOAD
 
@@ -24,10 +24,12 @@ TORN: Final = "torn"
 """The workload whose keys are written on one side of a split and deleted on the other."""
 
 
-NEVER_SHOWN: Final = "a deleted value is never read again"
-SHOWN: Final = "every node shows the writes that followed a delete"
-WAITS: Final = "no tombstone is collected while a primary is down"
-FORGETS: Final = "all tombstones are collected in the end"
+NEVER_SHOWN: Final = Rule("a deleted value is never read again", "read", needs_cases=True)
+SHOWN: Final = Rule("every node shows the writes that followed a delete", "read", needs_cases=True)
+WAITS: Final = Rule(
+    "no tombstone is collected while a primary is down", "tombstone", needs_cases=True
+)
+FORGETS: Final = Rule("all tombstones are collected in the end")
 
 
 def rules(trial: Trial) -> tuple[RuleOutcome, ...]:
@@ -87,14 +89,7 @@ def shown_again(trial: Trial) -> dict[int, Breach]:
 
 def _never_shown(trial: Trial) -> RuleOutcome:
     reads = reads_after_deletion(trial)
-    return ruled(
-        NEVER_SHOWN,
-        trial,
-        kept=f"{counted(len(reads), 'read')} asked for deleted keys, and none showed a value that a"
-        " strict quorum had deleted, nor any after its tombstone was collected",
-        breaches=[*shown_again(trial).values()],
-        unknown=[] if reads else ["nobody read what was deleted"],
-    )
+    return NEVER_SHOWN.judge(trial, len(reads), breaches=shown_again(trial).values())
 
 
 def _all_there(trial: Trial) -> RuleOutcome:
@@ -104,25 +99,17 @@ def _all_there(trial: Trial) -> RuleOutcome:
         texts = held.setdefault((state.bucket, state.key), set())
         texts |= {value.text for value in state.values if state.primary and not value.deleted}
     looks = [*filter(_is_look, trial.operations)]
-    return ruled(
-        SHOWN,
-        trial,
-        kept=f"{counted(len(looks), 'read')}, of every key at every node, showed what its primaries"
-        " hold",
-        breaches=[
-            Breach(f"{told(look)} did not show what the primaries hold", (look.index,))
-            for look in looks
-            if set(look.shown or ()) != held.get(look.place, set())
-        ],
-        unknown=[] if looks else ["no key was read in the end"],
-    )
+    breaches = [
+        Breach(f"{told(look)} did not show what the primaries hold", (look.index,))
+        for look in looks
+        if set(look.shown or ()) != held.get(look.place, set())
+    ]
+    return SHOWN.judge(trial, len(looks), breaches=breaches)
 
 
 def _waits(trial: Trial) -> RuleOutcome:
     buried, missing = (trial.head.figures.get(name, 0) for name in (BURIED, MISSING))
-    said = f"while it was down, two nodes kept {buried:.0f} of {buried + missing:.0f} tombstones"
-    unknown = "" if buried + missing else "tombstones were not counted"
-    return stated(WAITS, trial, said, holds=not missing, unknown=unknown)
+    return WAITS.judge(trial, int(buried + missing), {"on_two_nodes": buried}, holds=not missing)
 
 
 def _forgets(trial: Trial) -> RuleOutcome:
@@ -135,14 +122,8 @@ def _forgets(trial: Trial) -> RuleOutcome:
         if state.values
     ]
     after_s = forgotten_after_s(trial)
-    late = [] if after_s is not None else [Breach(f"some were left after {FORGOTTEN_S_MAX:g} s")]
-    return ruled(
-        FORGETS,
-        trial,
-        kept=f"no node held a tombstone {after_s or 0:.1f} s after the last fault, and nothing is"
-        " left of any key that was not written again",
-        breaches=[*late, *left],
-    )
+    numbers = {"all_gone_after_s": after_s, "limit_s": FORGOTTEN_S_MAX}
+    return FORGETS.judge(trial, numbers=numbers, breaches=left, holds=after_s is not None)
 
 
 def _is_deletion(operation: Operation) -> bool:

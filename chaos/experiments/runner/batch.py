@@ -9,7 +9,8 @@ from pathlib import Path
 
 from rich.console import Console
 
-from chaos.checkers.findings import Judgement, Verdict, overall
+from chaos.checkers.findings import Judgement
+from chaos.checkers.outcomes import Verdict, overall
 from chaos.checkers.recordings.recording import Recording, load, read_run
 from chaos.clusters.host.packages import missing
 from chaos.clusters.proxies.toxiproxy.install import toxiproxy

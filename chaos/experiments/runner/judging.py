@@ -1,57 +1,50 @@
 """From a recording to a judgement: the rules for every run, and the experiment's own."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
-from chaos.checkers.findings import (
-    Availability,
-    Findings,
-    Judgement,
-    Measurement,
-    RuleOutcome,
-    Table,
-    Verdict,
-    verdict_on,
-)
+from chaos.checkers.findings import Findings, Judgement, collect_findings, observe
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_on
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
 from chaos.checkers.rules import coverage, health, lost_writes, reads, redis_clients, web_sessions
 from chaos.checkers.rules.last_write_wins import lost_updates
 from chaos.checkers.rules.staleness import read_checks
 from chaos.checkers.support.arrivals import unlike_plan
-from chaos.checkers.support.messages import counted, listed, stated
+from chaos.checkers.support.messages import listed
 from chaos.checkers.support.objects import part
 from chaos.experiments.experiment import Experiment
 from chaos.faults.links import PAST, CutKind
 from chaos.report.notes import Notes
-from chaos.report.words import number
+from chaos.report.sentences import describe_comparison
 
-AS_PREDICTED: Final = "measurements match the predictions"
-SENT: Final = "the planned load was sent"
-TO_THE_END: Final = "the trial ran to its end"
-TRIED: Final = "the trial had the planned faults and acknowledged writes"
+AS_PREDICTED: Final = Rule("measurements match the predictions", "prediction")
+SENT: Final = Rule("the planned load was sent", "request")
+TO_THE_END: Final = Rule("the trial ran to its end")
+TRIED: Final = Rule("the trial had the planned faults and acknowledged writes")
 
 
 def judge(experiment: Experiment, recording: Recording) -> Judgement:
     """Check all rules, and collect what the report says."""
     short = next((trial for trial in recording.trials if trial.head.cut_short), None)
     if short is not None:
-        findings = Findings(observed=f"Trial {short.name} was cut short: {short.head.cut_short}.")
+        template = "Trial {trial} was cut short: {reason}."
+        findings = collect_findings(
+            [observe(template, trial=short.name, reason=short.head.cut_short)]
+        )
     elif recording.trials and all(_is_as_meant(trial, experiment) for trial in recording.trials):
         findings = experiment.conclude(recording)
     else:
-        findings = Findings(observed="A planned fault did not happen, so nothing is concluded.")
-    always = tuple(
+        findings = collect_findings(
+            [observe("A planned fault did not happen, so nothing is concluded.")]
+        )
+    always = [
         outcome
         for trial in recording.trials
-        for outcome in (
-            *experiment.rules(trial),
-            all_sent(trial),
-            to_the_end(trial),
-        )
-    )
+        for outcome in (*experiment.rules(trial), all_sent(trial), to_the_end(trial))
+    ]
     rules = (
         *_tried(experiment, recording),
         *([coverage.check(recording.trials, experiment.meets)] if experiment.meets else []),
@@ -59,7 +52,7 @@ def judge(experiment: Experiment, recording: Recording) -> Judgement:
         *findings.rules,
         *_predictions(findings),
     )
-    run = recording.run
+    run, tables = recording.run, filter(None, [reads.table(recording.trials)])
     return Judgement(
         experiment=experiment.name,
         title=f"{experiment.id}: {experiment.title}{' (simulated)' * run.simulated}",
@@ -68,9 +61,7 @@ def judge(experiment: Experiment, recording: Recording) -> Judgement:
         must_hold=experiment.must_hold,
         predicted=experiment.predicted,
         verdict=verdict_on(rules),
-        findings=msgspec.structs.replace(
-            findings, rules=rules, tables=(*findings.tables, *_of_reads(recording))
-        ),
+        findings=replace(findings, rules=rules, tables=(*findings.tables, *tables)),
         seed=run.seed,
         command=run.command,
         started_at=run.started_at,
@@ -87,10 +78,6 @@ def _cuts(recording: Recording) -> str:
     return said and f" What was sent over cut links was {said}."
 
 
-def _of_reads(recording: Recording) -> tuple[Table, ...]:
-    return tuple(filter(None, [reads.table(recording.trials)]))
-
-
 def _is_as_meant(trial: Trial, experiment: Experiment) -> bool:
     return bool(trial.head.faults) or trial.name in experiment.calm_trials
 
@@ -98,7 +85,7 @@ def _is_as_meant(trial: Trial, experiment: Experiment) -> bool:
 def _tried(experiment: Experiment, recording: Recording) -> tuple[RuleOutcome, ...]:
     """A trial without faults or writes keeps every rule and proves nothing."""
     if not recording.trials:
-        return (RuleOutcome(rule=TRIED, verdict=Verdict.INVALID, said="nothing was recorded"),)
+        return (TRIED.judge(None, unknown="nothing was recorded"),)
     return tuple(_tried_in(trial, experiment) for trial in recording.trials)
 
 
@@ -106,8 +93,8 @@ def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
     acked = sum(op.is_write and op.outcome is Outcome.OK for op in trial.operations)
     missing = [] if _is_as_meant(trial, experiment) else ["nothing was broken"]
     missing += [] if acked else ["no write was acknowledged"]
-    found = f"{counted(acked, 'acknowledged write')} and {counted(len(trial.head.faults), 'fault')}"
-    return stated(TRIED, trial, found, unknown=", and ".join(missing))
+    numbers = {"acknowledged_writes": acked, "faults": len(trial.head.faults)}
+    return TRIED.judge(trial, numbers=numbers, unknown=missing)
 
 
 def spoiled(experiment: Experiment, trial: Trial) -> str:
@@ -123,17 +110,16 @@ def spoiled(experiment: Experiment, trial: Trial) -> str:
 def to_the_end(trial: Trial) -> RuleOutcome:
     """A trial is cut short if a node dies or the lab's tools fail."""
     why = trial.head.cut_short
-    said = why or "every planned step was done"
-    return stated(TO_THE_END, trial, said, holds=not why, unknown=why and health.starved(trial))
+    excuse, remark = why and health.starved(trial), why or "every planned step was done"
+    return TO_THE_END.judge(trial, holds=not why, unknown=excuse, remark=remark)
 
 
 def all_sent(trial: Trial) -> RuleOutcome:
     """Whether requests were sent on schedule; load that is not sent proves nothing."""
-    late_s = trial.head.figures.get(LATE, 0.0)
-    said = f"all {len(trial.operations):,} requests were sent, none more than {late_s:.1f} s late"
-    if trial.head.repeated:
-        said += f"; the trial was repeated because in the first attempt {trial.head.repeated}"
-    return stated(SENT, trial, said, unknown=unlike_plan(trial))
+    numbers = {"longest_delay_s": trial.head.figures.get(LATE, 0.0)}
+    count, repeated = len(trial.operations), trial.head.repeated
+    remark = repeated and f"the trial was repeated because in the first attempt {repeated}"
+    return SENT.judge(trial, count, numbers, unknown=unlike_plan(trial), remark=remark)
 
 
 def notes(recording: Recording) -> dict[str, Notes]:
@@ -145,7 +131,7 @@ def _notes(trial: Trial) -> Notes:
     overwritten = (one for ones in lost_updates(trial).by_place.values() for one in ones)
     values = part(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
     stale = {one.operation for one in read_checks(values, trial.head.modes) if one.missed}
-    of_redis = msgspec.structs.replace(redis_clients.keys_of(trial), last_reads=())
+    of_redis = replace(redis_clients.keys_of(trial), last_reads=())
     stale |= {one.read.index for one in redis_clients.check(of_redis).breaches if one.read}
     lost = lost_writes.lost(trial).union(
         overwritten, (one.index for one in web_sessions.lost(trial))
@@ -153,36 +139,10 @@ def _notes(trial: Trial) -> Notes:
     return Notes(stale=frozenset(stale), lost=lost)
 
 
-def _predictions(findings: Findings) -> list[RuleOutcome]:
+def _predictions(findings: Findings) -> Iterator[RuleOutcome]:
     """For each trial one rule for all that was predicted."""
-    figures = [f for f in findings.figures if f.tolerance is not None and f.predicted is not None]
-    rows = [row for row in findings.availability if row.predicted is not None]
-    trials = dict.fromkeys([*(one.trial for one in figures), *(one.trial for one in rows)])
-    return [
-        _as_predicted(
-            trial,
-            [figure for figure in figures if figure.trial == trial],
-            [row for row in rows if row.trial == trial],
-        )
-        for trial in trials
-    ]
-
-
-def _as_predicted(
-    trial: str, figures: Sequence[Measurement], rows: Sequence[Availability]
-) -> RuleOutcome:
-    missed = [
-        f"{f.label}: measured {number(f.measured, f.unit)}, predicted {number(f.predicted, f.unit)}"
-        for f in figures
-        if not f.holds
-    ]
-    missed += [
-        f"{row.mode}, {row.action}s on side {row.side}: {row.measured:.1f} % of {row.requests},"
-        f" predicted {row.predicted:.1f} %"
-        for row in rows
-        if not row.holds
-    ]
-    count = len(figures) + len(rows)
-    said = "; ".join(missed) or f"{counted(count, 'figure')} compared, none beyond its tolerance"
-    verdict = Verdict.FAIL if missed else Verdict.PASS
-    return RuleOutcome(rule=AS_PREDICTED, trial=trial, verdict=verdict, said=said)
+    compared = findings.comparisons
+    for trial in dict.fromkeys(one.trial for one in compared):
+        own = [one for one in compared if one.trial == trial]
+        missed = [Breach(": ".join(describe_comparison(one))) for one in own if not one.holds]
+        yield replace(AS_PREDICTED.judge(None, len(own), breaches=missed), trial=trial)

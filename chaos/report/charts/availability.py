@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
-from chaos.checkers.findings import Availability, Table
+from chaos.checkers.findings import Availability
 from chaos.report.style import (
     ANSWERED,
     FAIL,
@@ -18,6 +18,7 @@ from chaos.report.style import (
     sheet,
     write,
 )
+from chaos.report.tables import format_table
 from chaos.report.words import NOTHING, number
 
 _CELL_IN = 0.38
@@ -60,7 +61,7 @@ def availability(found: Sequence[Availability]) -> Chart | None:
         " Counted from when the nodes had detected the fault.",
         figure=figure,
         tips=tips,
-        data=Table.of("Availability", "", map(_row, found)),
+        data=format_table("Availability", "", map(_row, found)),
     )
 
 

@@ -10,7 +10,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
-from chaos.checkers.findings import CapDot, Table
+from chaos.checkers.findings import CapDot
 from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
 from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
 from chaos.report.cap_table import (
@@ -27,6 +27,7 @@ from chaos.report.cap_table import (
     under_faults,
 )
 from chaos.report.style import INK, LINE, LOST, MUTED, OK, PAPER, Chart, Tips, panel, sheet, write
+from chaos.report.tables import format_table
 from chaos.report.words import clean
 
 __all__ = ["QUIET", "cap_map", "in_words"]
@@ -88,7 +89,7 @@ def cap_map(dots: Sequence[CapDot]) -> Chart | None:
         " without an answer stand higher.",
         figure=figure,
         tips=tips,
-        data=Table.of("The CAP map", "", map(_row, dots)),
+        data=format_table("The CAP map", "", map(_row, dots)),
     )
 
 

@@ -5,8 +5,9 @@ from typing import Final, NamedTuple
 
 from matplotlib.figure import Figure
 
-from chaos.checkers.findings import Cost, JobCounts, Table
+from chaos.checkers.findings import Cost, JobCounts
 from chaos.report.style import FAIL, MUTED, OK, WIDTH_IN, Chart, bare, panel, sheet, write
+from chaos.report.tables import format_table
 
 _ROW_IN: Final = 0.27
 _HEAD_IN: Final = 0.55
@@ -103,7 +104,7 @@ def costs(found: Sequence[Cost]) -> Chart | None:
         said="Shorter is better. The first column has the longest time in which no SET of those"
         " clients was answered, and the last the median latency.",
         figure=figure,
-        data=Table.of("Costs", "", rows_said),
+        data=format_table("Costs", "", rows_said),
     )
 
 

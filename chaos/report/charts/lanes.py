@@ -82,8 +82,9 @@ def lanes(trial: Trial, shown: Lanes, number: int) -> Chart | None:
     return Chart(
         name=f"{trial.name}-lanes-{number}",
         heading=shown.title,
-        said=f"{shown.said} Each bar is a request, from when it was sent until its outcome was"
-        " known. Framed bars are the proof. Time runs to the right; pauses are shortened.",
+        said=f"{shown.description} Each bar is a request, from when it was sent until its"
+        " outcome was known. Framed bars are the proof. Time runs to the right; pauses are"
+        " shortened.",
         figure=figure,
         tips=tips,
     )

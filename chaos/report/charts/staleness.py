@@ -6,7 +6,8 @@ from itertools import cycle
 from matplotlib.axes import Axes
 from matplotlib.ticker import FuncFormatter, NullLocator
 
-from chaos.checkers.findings import StalenessCurve, StalenessPoint, Table
+from chaos.checkers.findings import StalenessCurve, StalenessPoint
+from chaos.checkers.support.uncertainty import wilson_interval
 from chaos.report.style import (
     FAIL,
     INFO,
@@ -20,11 +21,10 @@ from chaos.report.style import (
     panel,
     sheet,
 )
+from chaos.report.tables import format_table
 from chaos.report.words import number
 
 _HEIGHT_IN = 3.0
-_Z = 1.96
-"""For a confidence of 95 %."""
 
 
 def staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
@@ -49,24 +49,21 @@ def staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
         " A strict mode with R + W > N starts at 100 %.",
         figure=figure,
         tips=tips,
-        data=Table.of("Staleness", "", (_row(one, at) for one in curves for at in one.points)),
+        data=format_table("Staleness", "", (_row(one, at) for one in curves for at in one.points)),
     )
 
 
 def interval(point: StalenessPoint) -> tuple[float, float]:
     """Wilson's confidence interval, in percent."""
-    share, reads = point.measured / 100, max(point.reads, 1)
-    middle = (share + _Z**2 / (2 * reads)) / (1 + _Z**2 / reads)
-    half = _Z / (1 + _Z**2 / reads) * ((share * (1 - share) + _Z**2 / (4 * reads)) / reads) ** 0.5
-    return 100 * max(0.0, middle - half), 100 * min(1.0, middle + half)
+    low, high = wilson_interval(point.measured / 100, max(point.reads, 1))
+    return 100 * low, 100 * high
 
 
 def _in_words(curves: Sequence[StalenessCurve]) -> str:
     points = [point for curve in curves for point in curve.points]
-    widest = max(points, key=lambda point: abs(point.measured - point.predicted))
-    off = abs(widest.measured - widest.predicted)
+    widest = max(points, key=lambda point: point.error)
     return (
-        f"Measured and predicted differ by at most {number(off)} points,"
+        f"Measured and predicted differ by at most {number(widest.error)} points,"
         f" {number(widest.after_ms, 'ms')} after the acknowledgement."
     )
 

@@ -34,7 +34,6 @@ from chaos.report.style import (
 from chaos.report.times import (
     Bins,
     answered_by_bin,
-    answered_percent,
     bins_of,
     during,
     fault_spans,
@@ -42,6 +41,7 @@ from chaos.report.times import (
     load_of,
     modes_of,
     of_side,
+    percent_ok,
     quantile,
     side_name,
     sides_of,
@@ -104,7 +104,7 @@ def _in_words(trial: Trial) -> str:
     shares = [
         f"{side_name(trial, side)} {number(answered, '%')}"
         for side in sides_of(trial)
-        if (answered := answered_percent(of_side(operations, side), counted_in)) is not None
+        if (answered := percent_ok(of_side(operations, side), counted_in)) is not None
     ]
     if not shares:
         return f"Clients sent no request {counted_in.said}."
@@ -196,7 +196,7 @@ def _answered_row(trial: Trial, side: str) -> Row:
         _strips(axes, [bin_ * bins.step_s for bin_ in range(bins.count + 1)], shares)
         shade(axes, trial)
         for place, asked in enumerate(by_mode.values()):
-            share = number(answered_percent(asked, counted_in), "%")
+            share = number(percent_ok(asked, counted_in), "%")
             write(axes, share, (1, place + 0.5), (8, 0), "x", va="center", size=8.6)
         write(axes, counted_in.said, (1, 1), (8, 5), "xy", size=8, color=MUTED)
 

@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner, Result
 from rich.console import Console
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Run, save_run, save_trial
 from chaos.cli import main
 from chaos.errors import ServerMissing

@@ -5,17 +5,10 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
-from chaos.checkers.findings import (
-    Availability,
-    Findings,
-    Judgement,
-    Measurement,
-    RuleOutcome,
-    Verdict,
-    verdict_on,
-)
+from chaos.checkers.findings import Availability, Findings, Judgement, Measurement, observe
+from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, verdict_on
 from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
-from chaos.checkers.rules import health
+from chaos.checkers.rules import health, lost_writes
 from chaos.checkers.support.arrivals import LATE_S_MAX, OVERFULL
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner.judging import (
@@ -30,7 +23,8 @@ from chaos.experiments.runner.judging import (
 )
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan
-from tests.unit.chaos.checkers.histories import LWW, Told, probe, sample
+from tests.unit.chaos.checkers.histories import LWW, Told, is_unknown_for, probe, sample
+from tests.unit.chaos.experiments.findings import observed
 from tests.unit.chaos.experiments.recordings import named, recording
 
 PASS, FAIL, INVALID = Verdict.PASS, Verdict.FAIL, Verdict.INVALID
@@ -84,23 +78,21 @@ def judged(
     rules: Sequence[RuleOutcome] = (),
 ) -> Judgement:
     findings = Findings(
-        observed="It was seen.",
-        figures=tuple(figures),
+        observations=(observe("It was seen."),),
+        measurements=tuple(figures),
         availability=tuple(rows),
         rules=tuple(rules),
     )
     return judge(Concluding(findings), recording(trial))
 
 
-def of_rule(judgement: Judgement, rule: str) -> RuleOutcome:
-    [outcome] = [outcome for outcome in judgement.findings.rules if outcome.rule == rule]
+def of_rule(judgement: Judgement, rule: Rule) -> RuleOutcome:
+    [outcome] = [outcome for outcome in judgement.findings.rules if outcome.rule == rule.name]
     return outcome
 
 
 def own(verdict: Verdict, *, trial="", is_safety=False) -> RuleOutcome:
-    return RuleOutcome(
-        rule="of its own", verdict=verdict, said="It said so.", trial=trial, is_safety=is_safety
-    )
+    return RuleOutcome(rule="of its own", verdict=verdict, trial=trial, is_safety=is_safety)
 
 
 BROKEN_LAB = (probe("leak test", passed=False),)
@@ -115,7 +107,7 @@ def test_what_holds_passes() -> None:
 def test_a_rule_of_every_run_that_fails_fails_the_run() -> None:
     judgement = judged(losing(), rules=[own(PASS)])
     assert judgement.verdict is FAIL
-    assert of_rule(judgement, "no acknowledged write is lost").verdict is FAIL
+    assert of_rule(judgement, lost_writes.RULE).verdict is FAIL
 
 
 def test_a_rule_of_the_experiments_own_that_fails_fails_the_run() -> None:
@@ -137,7 +129,7 @@ def test_a_trial_that_proves_nothing_hides_no_failure_of_another():
 
 def test_one_trial_that_fails_is_enough() -> None:
     run = recording(healthy(), named(losing(), "second"), named(healthy(), "third"))
-    judgement = judge(Concluding(Findings(observed="It was seen.")), run)
+    judgement = judge(Concluding(Findings()), run)
     assert judgement.verdict is FAIL
     failed = [rule.trial for rule in judgement.findings.rules if rule.verdict is FAIL]
     assert set(failed) == {"second"}
@@ -155,16 +147,17 @@ def test_the_words_of_the_experiment_and_of_the_run_are_handed_on() -> None:
 
 
 def test_a_run_without_trials_passes_nothing() -> None:
-    judgement = judge(Concluding(Findings(observed="It was seen.")), recording())
+    judgement = judge(Concluding(Findings()), recording())
     assert judgement.verdict is INVALID
-    assert of_rule(judgement, TRIED).said == "nothing was recorded"
+    assert of_rule(judgement, TRIED).verdict is INVALID
 
 
 def test_a_trial_in_which_nothing_was_broken_passes_nothing_unless_it_is_to_be_calm() -> None:
     trial = named(healthy(), "storm")
     judgement = judged(trial, rules=[own(PASS)])
     assert judgement.verdict is INVALID
-    assert of_rule(judgement, TRIED).said == "nothing was broken"
+    tried = of_rule(judgement, TRIED)
+    assert (tried.verdict, tried.numbers) == (INVALID, {"acknowledged_writes": 1, "faults": 0})
     assert judged(healthy(), rules=[own(PASS)]).verdict is PASS
 
 
@@ -173,12 +166,13 @@ def test_a_trial_in_which_no_write_was_acknowledged_passes_nothing() -> None:
     told.ends(told.write("x", outcome=Outcome.INFO))
     judgement = judged(told.trial(), rules=[own(PASS)])
     assert judgement.verdict is INVALID
-    assert of_rule(judgement, TRIED).said == "no write was acknowledged"
+    tried = of_rule(judgement, TRIED)
+    assert (tried.verdict, tried.numbers["acknowledged_writes"]) == (INVALID, 0)
 
 
 def test_an_experiment_concludes_nothing_where_nothing_was_broken() -> None:
     judgement = judged(named(healthy(), "storm"), figures=[figure(100.0)], rules=[own(PASS)])
-    assert judgement.findings.figures == ()
+    assert judgement.findings.measurements == ()
     assert "of its own" not in {rule.rule for rule in judgement.findings.rules}
 
 
@@ -189,8 +183,7 @@ def figure(
     measured: float | None, predicted: float | None = 100.0, within: float | None = 3.0
 ) -> Measurement:
     return Measurement(
-        label="answered",
-        unit="%",
+        name="answered_percent",
         measured=measured,
         predicted=predicted,
         tolerance=within,
@@ -213,7 +206,7 @@ def row(measured: float, predicted: float | None = 40.0) -> Availability:
 def test_where_nothing_was_predicted_there_is_no_such_rule() -> None:
     figures = [figure(1.0, predicted=None), figure(1.0, within=None)]
     judgement = judged(healthy(), figures=figures, rows=[row(1.0, predicted=None)])
-    assert AS_PREDICTED not in {rule.rule for rule in judgement.findings.rules}
+    assert AS_PREDICTED.name not in {rule.rule for rule in judgement.findings.rules}
     assert judgement.verdict is PASS
 
 
@@ -221,26 +214,23 @@ def test_predictions_that_came_true_are_counted() -> None:
     judgement = judged(healthy(), figures=[figure(97.0)], rows=[row(43.0), row(37.0)])
     outcome = of_rule(judgement, AS_PREDICTED)
     assert outcome.verdict is PASS
-    assert outcome.said == "3 figures compared, none beyond its tolerance"
+    assert outcome.checked == 3
 
 
 @pytest.mark.parametrize(
-    ("figures", "rows", "said"),
+    ("figures", "rows"),
     [
-        ([figure(96.9)], [row(40.0)], "answered: measured 96.9 %, predicted 100 %"),
-        ([figure(None)], [row(40.0)], "answered: measured -, predicted 100 %"),
-        (
-            [figure(100.0)],
-            [row(43.1)],
-            "strict 2/2, reads on side A: 43.1 % of 200, predicted 40.0 %",
-        ),
+        ([figure(96.9)], [row(40.0)]),
+        ([figure(None)], [row(40.0)]),
+        ([figure(100.0)], [row(43.1)]),
     ],
 )
 def test_a_prediction_that_did_not_come_true_fails_the_run(
-    figures: list[Measurement], rows: list[Availability], said: str
+    figures: list[Measurement], rows: list[Availability]
 ) -> None:
     judgement = judged(healthy(), figures=figures, rows=rows)
-    assert of_rule(judgement, AS_PREDICTED).said == said
+    outcome = of_rule(judgement, AS_PREDICTED)
+    assert (len(outcome.breaches), outcome.checked) == (1, 2)
     assert judgement.verdict is FAIL
 
 
@@ -253,15 +243,15 @@ def test_arrivals_that_were_never_sent_make_the_run_worthless() -> None:
     told.read(outcome=Outcome.FAIL)
     told.operations[-1] = msgspec.structs.replace(told.operations[-1], error=OVERFULL)
     outcome = all_sent(told.trial())
-    assert (outcome.rule, outcome.verdict) == (SENT, INVALID)
-    assert outcome.said == f"1 of 2 requests were never sent: {OVERFULL}"
+    assert (outcome.rule, outcome.verdict) == (SENT.name, INVALID)
+    assert is_unknown_for(outcome, OVERFULL)
 
 
 def test_a_load_that_lags_behind_its_plan_is_not_the_one_that_was_meant() -> None:
     assert all_sent(healthy(figures={LATE: LATE_S_MAX})).verdict is PASS
     late = all_sent(healthy(figures={LATE: LATE_S_MAX + 0.1}))
     assert late.verdict is INVALID
-    assert "2.1 s late" in late.said
+    assert late.numbers == {"longest_delay_s": LATE_S_MAX + 0.1}
 
 
 # Hints that are meant to grow old
@@ -314,7 +304,7 @@ def test_of_a_script_that_was_cut_short_nothing_is_concluded_and_it_is_no_pass()
     assert of_rule(whole, TO_THE_END).verdict is PASS
     assert of_rule(short, TO_THE_END).verdict is FAIL
     assert short.verdict is FAIL
-    assert short.findings.observed == "Trial t was cut short: the nodes do not notice."
+    assert observed(short.findings, "trial", "reason") == [("t", "the nodes do not notice")]
     leaking = healthy(cut_short="it", probes=(probe("leak test", passed=False),))
     assert judged(leaking).verdict is INVALID
 
@@ -339,7 +329,8 @@ def not_back(late_s, state="starting", problems=()):
 def test_only_a_starved_machine_excuses_a_node_that_runs_but_does_not_serve(trial, verdict):
     judgement = judged(trial)
     assert of_rule(judgement, health.RULE).verdict is verdict
-    assert "n3" in of_rule(judgement, health.RULE).said
+    crashed = of_rule(judgement, health.RULE)
+    assert "n3" in "".join([*crashed.unknown, *(one.description for one in crashed.breaches)])
     assert of_rule(judgement, TO_THE_END).verdict is verdict
     assert judgement.verdict is verdict
     assert bool(spoiled(Concluding(Findings()), trial)) == (verdict is INVALID)

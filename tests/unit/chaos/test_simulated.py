@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.rules import primaries
 from chaos.cli import main
@@ -46,7 +46,7 @@ def simulated(plan, directory, *expectations):
     simulated_run.require_simulable(order)
     recording = simulated_run.run(order, Silent())
     rules = judge(order.experiment, recording).findings.rules
-    return recording.trials[0], {r.rule: r.said for r in rules if r.verdict is not Verdict.PASS}
+    return recording.trials[0], {r.rule: r for r in rules if r.verdict is not Verdict.PASS}
 
 
 def split(*modes):
@@ -76,7 +76,7 @@ def test_flows_of_one_seed_get_the_same_requests_and_fare_as_predicted(tmp_path)
 def test_a_node_that_counts_stand_ins_as_primaries_is_convicted(tmp_path):
     with BUGS["counts_stand_ins_as_primaries"]():
         _, broken = simulated(split(PRIMARY_QUORUM), tmp_path)
-    assert primaries.RULE in broken
+    assert primaries.RULE.name in broken
 
 
 @pytest.mark.slow

@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TypedDict, Unpack
 
+from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
@@ -220,3 +221,13 @@ def probe(name: str, *, passed: bool = True) -> Probe:
 
 def marks(**at_s: float) -> tuple[TrialEvent, ...]:
     return tuple(TrialEvent(name=name, at_s=moment_s) for name, moment_s in at_s.items())
+
+
+def kinds(outcome: RuleOutcome) -> list[str]:
+    """The kinds of its breaches, each once."""
+    return list(dict.fromkeys(breach.kind for breach in outcome.breaches))
+
+
+def is_unknown_for(outcome: RuleOutcome, *names: str) -> bool:
+    """Whether there is one reason why it is unknown, which names these keys, nodes or links."""
+    return len(outcome.unknown) == 1 and all(name in outcome.unknown[0] for name in names)

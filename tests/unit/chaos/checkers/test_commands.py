@@ -5,7 +5,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.commands import INCREMENTS, STRIDE, Verb
 from chaos.checkers.recordings.recording import Action, Outcome
 from chaos.checkers.rules import commands
@@ -74,4 +74,4 @@ def test_an_increment_that_is_missing_in_the_end_breaks_the_rule():
     read = replace(trial.operations[0], action=Action.GET, note="", invoked_s=9, returned_s=10)
     for last, verdict in ("5", Verdict.PASS), ("4", Verdict.FAIL), ("x", Verdict.FAIL):
         rules = standard(replace(trial, last_reads=(replace(read, shown=(last,)),)))
-        assert {one.rule: one.verdict for one in rules}[commands.RULE] is verdict
+        assert {one.rule: one.verdict for one in rules}[commands.RULE.name] is verdict

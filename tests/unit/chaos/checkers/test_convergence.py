@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules import convergence
-from tests.unit.chaos.checkers.histories import Told, marks
+from tests.unit.chaos.checkers.histories import Told, is_unknown_for, kinds, marks
 
 
 def _check(told: Told) -> RuleOutcome:
@@ -22,7 +22,7 @@ def _converged() -> Told:
 def test_equal_replicas_in_time_pass() -> None:
     outcome = _check(_converged())
     assert outcome.verdict is Verdict.PASS
-    assert "2.0 s after faults and load had ended" in outcome.said
+    assert outcome.numbers["equal_after_s"] == 2.0
 
 
 def test_one_replica_that_differs_fails() -> None:
@@ -30,7 +30,7 @@ def test_one_replica_that_differs_fails() -> None:
     told.ends(on=["n2"])
     outcome = _check(told)
     assert outcome.verdict is Verdict.FAIL
-    assert "b/k differs between n2 and its other primaries" in outcome.said
+    assert (kinds(outcome), outcome.breaches[0].place) == (["differs"], ("b", "k"))
     assert outcome.breaches[0].node == "n2"
 
 
@@ -51,13 +51,13 @@ def test_too_late_is_a_failure_however_equal_they_are_in_the_end(after_s: float 
 def test_a_hint_that_is_left_fails() -> None:
     told = _converged()
     told.ends(on=["n5"], hinted_for=("n2",))
-    assert "n5 keeps a hint of b/k for n2" in _check(told).said
+    assert [(one.kind, one.node) for one in _check(told).breaches] == [("hint", "n5")]
 
 
 def test_a_copy_on_a_node_that_is_no_home_fails() -> None:
     told = _converged()
     told.ends("stray", on=["n4"])
-    assert "n4 is no primary of b/k and holds it" in _check(told).said
+    assert [(one.kind, one.node) for one in _check(told).breaches] == [("stray", "n4")]
 
 
 def test_a_read_in_between_makes_it_invalid() -> None:
@@ -69,7 +69,7 @@ def test_a_read_in_between_makes_it_invalid() -> None:
     told.read("x", at=(4.0, 4.1), by="c9")
     outcome = _check(told)
     assert outcome.verdict is Verdict.INVALID
-    assert "1 read while replicas were to converge by themselves, the first by c9" in outcome.said
+    assert is_unknown_for(outcome, "c9")
 
 
 def test_nothing_dumped_or_a_home_left_out_is_invalid() -> None:
@@ -77,7 +77,7 @@ def test_nothing_dumped_or_a_home_left_out_is_invalid() -> None:
     assert convergence.check(_without(trial, "n1", "n2", "n3", "n4", "n5")).verdict is (
         Verdict.INVALID
     )
-    assert convergence.check(_without(trial, "n3")).said == "b/k could not be read from n3"
+    assert is_unknown_for(convergence.check(_without(trial, "n3")), "b/k", "n3")
     assert convergence.check(_without(trial, "n4", "n5")).verdict is Verdict.PASS
 
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Copies
 from chaos.checkers.rules.copies import KEPT_IN_MOVE, ON_W_NODES
 from chaos.checkers.rules.standard import standard
@@ -18,7 +18,9 @@ def judged(rule, *counts, faults=()):
     """A write with W=2 at 1 s, and a move from 5 s on."""
     told = Told(head={"faults": faults, "marks": marks(ordered=5.0)})
     told.ends(told.write("x"))
-    return next(one for one in standard(replace(told.trial(), copies=counts)) if one.rule == rule)
+    return next(
+        one for one in standard(replace(told.trial(), copies=counts)) if one.rule == rule.name
+    )
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET, check
 from tests.unit.chaos.checkers.histories import INFO, Told
 from tests.unit.chaos.experiments.findings import looked
@@ -48,4 +48,4 @@ def test_one_trial_that_met_it_is_enough(what, trial):
     assert check([quiet().trial(), trial], [what]).verdict is Verdict.PASS
     missed = check([quiet().trial()], [what])
     assert missed.verdict is Verdict.INVALID
-    assert what in missed.said
+    assert missed.numbers == {f"trials with {what}": 0}

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome
 from chaos.checkers.rules import datatypes
@@ -36,4 +36,4 @@ def test_the_end_has_what_was_acknowledged_and_nothing_that_failed(datatype, sho
     ]
     read = replace(cut.operations[0], action=Action.GET, written=None, shown=shown)
     trial = replace(cut.trial(), last_reads=() if shown is None else (read,))
-    assert {one.rule: one.verdict for one in standard(trial)}[datatypes.RULE] is verdict
+    assert {one.rule: one.verdict for one in standard(trial)}[datatypes.RULE.name] is verdict

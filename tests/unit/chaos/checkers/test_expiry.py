@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.expiry import EARLY, LATE, LEASE_S, LONG, SHORT, TOUCH, WRITTEN
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules.expiry import ON_TIME, ONE_HOLDER, longest_counts
@@ -13,7 +13,7 @@ from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, Told, fault
 
 
 def holds(told, rule):
-    return {one.rule: one.verdict for one in standard(told.trial())}[rule] is Verdict.PASS
+    return {one.rule: one.verdict for one in standard(told.trial())}[rule.name] is Verdict.PASS
 
 
 def leases(*spans, outcome=OK, head=None):

@@ -1,6 +1,6 @@
 """Crashes, failed jobs and growth, each by the process it happened in."""
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Sample, Trial
 from chaos.checkers.rules import health
 from chaos.checkers.support.processes import lives
@@ -10,14 +10,14 @@ from tests.unit.chaos.checkers.histories import NODES, Told, sample
 def test_quiet_logs_and_no_failed_job_pass() -> None:
     outcome = health.check(Told().trial())
     assert outcome.verdict is Verdict.PASS
-    assert "in 10 samples of 5 nodes" in outcome.said
+    assert (outcome.checked, outcome.numbers) == (10, {"nodes": 5})
 
 
 def test_a_crash_in_a_log_fails_with_its_line() -> None:
     told = Told(head={"problems": ("n2: Traceback (most recent call last)",)})
     outcome = health.check(told.trial())
     assert outcome.verdict is Verdict.FAIL
-    assert "n2: Traceback" in outcome.said
+    assert [one.description for one in outcome.breaches] == list(told.head["problems"])
 
 
 def test_a_job_that_failed_in_a_life_that_is_over_fails() -> None:
@@ -25,7 +25,7 @@ def test_a_job_that_failed_in_a_life_that_is_over_fails() -> None:
     told.samples = [sample(1.0, task_failures_total=2.0), sample(2.0, os_pid=2.0)]
     outcome = health.check(told.trial())
     assert outcome.verdict is Verdict.FAIL
-    assert "2 jobs of n1 failed" in outcome.said
+    assert [one.node for one in outcome.breaches] == list(told.trial().head.nodes)
 
 
 def test_a_trial_in_which_nobody_looked_proves_nothing() -> None:

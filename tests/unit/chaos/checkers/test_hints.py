@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.rules import hints
 from tests.unit.chaos.checkers.histories import HINTS, Told
 
@@ -14,22 +14,30 @@ def _trial(**changes: int) -> Told:
 def test_sums_that_agree_pass_with_their_numbers() -> None:
     outcome = hints.check(_trial().trial())
     assert outcome.verdict is Verdict.PASS
-    assert "7 stored, 4 delivered, 3 superseded, 0 expired, 0 held" in outcome.said
+    assert outcome.checked == 7
+    assert outcome.numbers == {
+        "delivered": 4,
+        "superseded": 3,
+        "expired": 0,
+        "held": 0,
+        "unaccounted": 0,
+    }
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "numbers"),
     [
-        ({"stored": 9}, "2 hints vanished"),
-        ({"delivered": 6}, "2 more hints were removed than were stored"),
-        ({"stored": 8, "held": 1}, "1 hint still held in the end"),
-        ({"stored": 8, "expired": 1}, "1 hint expired"),
+        ({"stored": 9}, {"unaccounted": 2}),
+        ({"delivered": 6}, {"unaccounted": -2}),
+        ({"stored": 8, "held": 1}, {"unaccounted": 0, "held": 1}),
+        ({"stored": 8, "expired": 1}, {"unaccounted": 0, "expired": 1}),
     ],
 )
-def test_sums_that_do_not_agree_fail(changes: dict[str, int], said: str) -> None:
+def test_sums_that_do_not_agree_fail(changes: dict[str, int], numbers) -> None:
     outcome = hints.check(_trial(**changes).trial())
     assert outcome.verdict is Verdict.FAIL
-    assert said in outcome.said
+    assert len(outcome.breaches) == 1
+    assert numbers.items() <= outcome.numbers.items()
 
 
 def test_hints_may_expire_where_that_is_what_the_experiment_is_about() -> None:
@@ -40,7 +48,8 @@ def test_hints_may_expire_where_that_is_what_the_experiment_is_about() -> None:
 def test_with_a_lost_count_some_may_vanish_but_none_come_of_nothing() -> None:
     vanished = hints.check(_trial(stored=9).trial(), exact=False)
     assert vanished.verdict is Verdict.PASS
-    assert "counts were lost with a disk" in vanished.said
+    assert vanished.numbers["unaccounted"] == 2
+    assert vanished.remark
     assert hints.check(_trial(stored=1).trial(), exact=False).verdict is Verdict.FAIL
 
 

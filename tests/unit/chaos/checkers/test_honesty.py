@@ -1,6 +1,6 @@
 """What failed for certain is never seen again, by anybody, anywhere."""
 
-from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import definite_failures
 from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
 
@@ -18,7 +18,7 @@ def test_unknown_outcomes_may_surface_or_not() -> None:
     told.ends(late)
     outcome = _check(told)
     assert outcome.verdict is Verdict.PASS
-    assert outcome.said == "1 write refused; no read or replica showed a refused write"
+    assert outcome.checked == 1
 
 
 def test_a_failed_write_that_is_read_is_found() -> None:
@@ -35,7 +35,7 @@ def test_a_failed_write_on_any_disk_is_found() -> None:
     told.ends(write, on=["n4"])
     outcome = _check(told)
     assert outcome.evidence == (write.index,)
-    assert "refused, and it is on n4" in outcome.said
+    assert [one.node for one in outcome.breaches] == ["n4"]
 
 
 def test_a_failure_with_replicas_that_hold_it_is_none() -> None:

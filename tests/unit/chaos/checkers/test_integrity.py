@@ -1,8 +1,8 @@
 """Every value that is read is whole, belongs to its key, and was written before."""
 
-from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import integrity
-from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
+from tests.unit.chaos.checkers.histories import FAIL, INFO, Told, kinds
 
 
 def _check(told: Told) -> RuleOutcome:
@@ -17,7 +17,7 @@ def test_acknowledged_and_unknown_values_may_be_shown_even_before_their_writers_
     told.ends(x, late)
     outcome = _check(told)
     assert outcome.verdict is Verdict.PASS
-    assert "all 2 values in answers and 6 held by nodes" in outcome.said
+    assert outcome.numbers == {"in_answers": 2, "held_in_the_end": 6}
 
 
 def test_a_torn_value_is_found() -> None:
@@ -26,7 +26,7 @@ def test_a_torn_value_is_found() -> None:
     read = told.read((x.written or "")[:-1])
     outcome = _check(told)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (read.index,))
-    assert "showed a damaged value" in outcome.said
+    assert kinds(outcome) == ["damaged"]
 
 
 def test_a_mixture_of_two_siblings_is_found() -> None:
@@ -43,7 +43,7 @@ def test_a_value_of_another_key_is_found() -> None:
     read = told.read(other)
     outcome = _check(told)
     assert outcome.evidence == (read.index,)
-    assert "showed a value of the key other" in outcome.said
+    assert kinds(outcome) == ["misplaced"]
 
 
 def test_a_value_that_nobody_wrote_there_is_found() -> None:
@@ -66,7 +66,7 @@ def test_a_value_shown_before_it_was_sent_is_found() -> None:
     read = told.read(x, at=(4.0, 4.9))
     outcome = _check(told)
     assert outcome.evidence == (x.index, read.index)
-    assert "wrote only later" in outcome.said
+    assert kinds(outcome) == ["early"]
 
 
 def test_deleted_is_shown_only_where_somebody_had_begun_to_delete() -> None:
@@ -89,7 +89,8 @@ def test_rubbish_on_a_disk_is_found_on_any_node() -> None:
     told = Told()
     told.ends(told.write("x"))
     told.ends("rubbish", on=["n2", "n5"])
-    assert "b/k on n2, n5 is a damaged value: 'rubbish'" in _check(told).said
+    [breach] = _check(told).breaches
+    assert (breach.kind, breach.place, breach.node) == ("damaged", ("b", "k"), "n2")
 
 
 def test_a_trial_in_which_nobody_asked_proves_nothing() -> None:

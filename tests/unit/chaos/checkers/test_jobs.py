@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules import jobs
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, Told

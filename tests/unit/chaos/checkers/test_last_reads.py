@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome
 from chaos.checkers.rules import last_reads
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, stamped
@@ -25,7 +25,7 @@ def test_all_siblings_are_to_be_seen_through_every_node():
     outcome = judged(told, whole, told.read(one, node="n5"))
     assert outcome.verdict is Verdict.FAIL
     assert outcome.is_safety
-    assert "n5" in outcome.said
+    assert [one.read.node for one in outcome.breaches] == ["n5"]
 
 
 def test_a_node_that_denies_what_is_there_is_found_out():

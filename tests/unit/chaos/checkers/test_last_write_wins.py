@@ -1,9 +1,9 @@
 """Where the last write wins, losses are counted, and the little that is promised must hold."""
 
-from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import last_write_wins
 from chaos.checkers.rules.last_write_wins import lost_updates
-from tests.unit.chaos.checkers.histories import FAIL, INFO, LWW, SIBLINGS, Told, stamped
+from tests.unit.chaos.checkers.histories import FAIL, INFO, LWW, SIBLINGS, Told, kinds, stamped
 
 
 def _check(told: Told) -> RuleOutcome:
@@ -16,7 +16,7 @@ def test_concurrent_writes_that_the_winner_did_not_know_are_counted_and_no_failu
     told.ends(stamped(y, 20))
     outcome, updates = _check(told), lost_updates(told.trial())
     assert outcome.verdict is Verdict.PASS
-    assert "1 of 2 acknowledged writes were overwritten unseen" in outcome.said
+    assert outcome.numbers == {"acknowledged_writes": 2, "overwritten_unseen_as_allowed": 1}
     assert (updates.acked, updates.lost, updates.share) == (2, 1, 50.0)
     assert updates.by_place == {("b", "k"): (x.index,)}
     assert updates.by_mode == {LWW.name: (2, 1)}
@@ -70,7 +70,7 @@ def test_what_is_left_is_a_write_and_not_one_that_failed() -> None:
     told.ends(stamped(failed, 20))
     assert (_check(told).verdict, _check(told).evidence) == (Verdict.FAIL, (failed.index,))
     told.ends("rubbish")
-    assert "ended as 'rubbish', which nobody is known to have written" in _check(told).said
+    assert "unwritten" in kinds(_check(told))
 
 
 def test_nothing_acknowledged_that_is_still_anywhere_is_later_than_what_is_left() -> None:
@@ -80,7 +80,7 @@ def test_nothing_acknowledged_that_is_still_anywhere_is_later_than_what_is_left(
     told.ends(stamped(y, 25), on=["n5"])
     outcome = _check(told)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (y.index,))
-    assert "15 ms later than what is left" in outcome.said
+    assert kinds(outcome) == ["outdated"]
 
 
 def test_an_object_that_was_not_dumped_is_invalid_and_not_counted() -> None:

@@ -117,7 +117,7 @@ def test_a_read_that_shows_what_was_replaced_is_told_step_by_step() -> None:
     result = _refuted(story)
     assert result.operations == (0, 1, 2)
     assert len(result.longest) == 2
-    assert result.said == (
+    assert result.description == (
         "c1 had written c1#1 by 0.100 s."
         " c1 began to write c1#2 at 0.200 s and had it acknowledged by 0.300 s."
         " After that c2 asked at 0.400 s and was shown c1#1, which c1#2 had replaced."
@@ -132,8 +132,8 @@ def test_two_reads_in_the_wrong_order_betray_a_write_of_unknown_outcome() -> Non
     story.get("v6", from_s=5, until_s=6, by="c5")
     result = _refuted(story)
     assert result.operations == (0, 1, 2, 3)
-    assert "c3 asked at 3.000 s and was shown v7 by 4.000 s." in result.said
-    assert "c5 asked at 5.000 s and was shown v6, which v7 had replaced." in result.said
+    assert "c3 asked at 3.000 s and was shown v7 by 4.000 s." in result.description
+    assert "c5 asked at 5.000 s and was shown v6, which v7 had replaced." in result.description
 
 
 def test_nothing_is_not_there_again_after_something() -> None:
@@ -142,7 +142,7 @@ def test_nothing_is_not_there_again_after_something() -> None:
     story.get(from_s=2, until_s=3)
     result = _refuted(story)
     assert result.operations == (0, 1)
-    assert result.said.startswith("At first there was nothing.")
+    assert result.description.startswith("At first there was nothing.")
 
 
 def test_two_values_cannot_be_there_at_once() -> None:
@@ -155,7 +155,7 @@ def test_two_values_cannot_be_there_at_once() -> None:
     story.get("y", from_s=7, until_s=8, by="c4")
     result = _refuted(story)
     assert len(result.operations) in (5, 6)
-    assert "had replaced" in result.said or "one value at a time" in result.said
+    assert "had replaced" in result.description or "one value at a time" in result.description
 
 
 def test_overlapping_stays_of_two_values_are_told_as_such() -> None:
@@ -166,7 +166,7 @@ def test_overlapping_stays_of_two_values_are_told_as_such() -> None:
     story.get("y", from_s=3, until_s=4, by="c4")
     result = _refuted(story)
     assert result.operations == (0, 1, 2, 3)
-    assert "So both were there from 2.000 s to 3.000 s" in result.said
+    assert "So both were there from 2.000 s to 3.000 s" in result.description
 
 
 @pytest.mark.parametrize(
@@ -185,7 +185,7 @@ def test_a_read_that_no_order_can_explain_is_named(shown: tuple[str, ...], said:
     story.put("late", 8, 9)
     result = _refuted(story)
     assert read in result.operations
-    assert said in result.said
+    assert said in result.description
 
 
 def test_a_deleted_value_that_comes_back_has_no_order() -> None:
@@ -195,8 +195,8 @@ def test_a_deleted_value_that_comes_back_has_no_order() -> None:
     story.get("x", from_s=4, until_s=5)
     result = _refuted(story)
     assert result.operations == (0, 1, 2)
-    assert "x" in result.said
-    assert "nothing" in result.said
+    assert "x" in result.description
+    assert "nothing" in result.description
 
 
 def test_the_proof_is_small_however_long_the_history() -> None:
@@ -313,7 +313,7 @@ def test_a_proof_proves_by_itself_and_nothing_in_it_can_be_spared(
     proof = [operations[index] for index in result.operations]
     assert not _has_an_order(proof)
     assert len(result.longest) < len(proof)
-    assert result.said
+    assert result.description
     for operation in proof:
         if not operation.is_write:
             assert _has_an_order([other for other in proof if other is not operation])

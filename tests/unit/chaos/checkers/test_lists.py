@@ -15,7 +15,7 @@ def wrong_keys(told, *keys):
     """Of a list from 5 to 6 s."""
     listed = KeyList(node="n2", bucket="b", invoked_s=5.0, returned_s=6.0, keys=keys)
     [outcome] = (
-        one for one in standard(replace(told.trial(), lists=(listed,))) if one.rule == RULE
+        one for one in standard(replace(told.trial(), lists=(listed,))) if one.rule == RULE.name
     )
     return [breach.place[1] for breach in outcome.breaches]
 

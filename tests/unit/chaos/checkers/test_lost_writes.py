@@ -2,10 +2,10 @@
 
 import pytest
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.rules import lost_writes
 from chaos.errors import RecordingError
-from tests.unit.chaos.checkers.histories import FAIL, INFO, LWW, OK, PRIMARIES, Told
+from tests.unit.chaos.checkers.histories import FAIL, INFO, LWW, OK, PRIMARIES, Told, is_unknown_for
 
 
 def _verdict(told: Told) -> Verdict:
@@ -21,7 +21,7 @@ def test_blind_writes_at_the_same_time_must_all_be_there() -> None:
     outcome = lost_writes.check(told.trial())
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (x.index,)
-    assert outcome.said.startswith("1 of 2 acknowledged writes lost: write #0 of k through n1")
+    assert (len(outcome.breaches), outcome.checked) == (1, 2)
 
 
 def test_a_write_may_be_replaced_by_one_that_knew_it_even_at_second_hand() -> None:
@@ -132,7 +132,7 @@ def test_what_may_still_be_in_a_hint_is_not_called_lost() -> None:
     told.ends(on=["n5"], hinted_for=("n1",))
     outcome = lost_writes.check(told.trial())
     assert outcome.verdict is Verdict.PASS
-    assert "1 key with undelivered hints" in outcome.said
+    assert outcome.numbers["keys_left_out"] == 1
 
 
 @pytest.mark.parametrize("primary", PRIMARIES)
@@ -147,7 +147,7 @@ def test_an_object_that_a_home_did_not_dump_makes_it_invalid(primary: str) -> No
     broken = type(trial)(head=trial.head, operations=trial.operations, final=final)
     outcome = lost_writes.check(broken)
     assert outcome.verdict is Verdict.INVALID
-    assert outcome.said == f"b/k could not be read from {primary}"
+    assert is_unknown_for(outcome, "b/k", primary)
 
 
 def test_a_loss_beside_a_missing_dump_is_a_loss() -> None:
@@ -161,7 +161,7 @@ def test_a_loss_beside_a_missing_dump_is_a_loss() -> None:
     )
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (0,)
-    assert "b/l could not be read from n1, n2, n3" in outcome.said
+    assert is_unknown_for(outcome, "b/l", "n1", "n2", "n3")
 
 
 def test_without_placements_a_dump_needs_as_many_homes_as_there_are_replicas() -> None:
@@ -174,13 +174,15 @@ def test_without_placements_a_dump_needs_as_many_homes_as_there_are_replicas() -
     outcome = lost_writes.check(
         type(trial)(head=trial.head, operations=trial.operations, final=final)
     )
-    assert outcome.said == "b/k could not be read from 1 of 3 replicas"
+    assert outcome.verdict is Verdict.INVALID
+    assert is_unknown_for(outcome, "b/k")
 
 
 def test_buckets_where_the_last_write_wins_are_not_its_business() -> None:
     told = Told(mode=LWW)
     told.write("x")
-    assert "all 0 acknowledged writes to 0 keys" in lost_writes.check(told.trial()).said
+    outcome = lost_writes.check(told.trial())
+    assert (outcome.checked, outcome.numbers["keys"]) == (0, 0)
 
 
 def test_an_unknown_mode_is_an_error_of_the_lab() -> None:

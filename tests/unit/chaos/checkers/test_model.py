@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.recordings.values import TaggedValue
 from chaos.checkers.rules import lost_writes, resurrection, sibling_sets
@@ -184,7 +184,7 @@ _FAULTY = _steps(
 def test_a_perfect_store_passes_every_rule(steps: list[Step]) -> None:
     trial = Store().run(steps)
     outcomes = standard(trial) if trial.operations else ()
-    assert [outcome.said for outcome in outcomes if outcome.verdict is not Verdict.PASS] == []
+    assert [outcome for outcome in outcomes if outcome.verdict is not Verdict.PASS] == []
 
 
 @settings(max_examples=sized(100, thorough=1500))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules import primaries
@@ -38,7 +38,7 @@ def test_only_the_side_with_two_primaries_may_answer_in_a_split(
 def test_the_rule_is_checked_where_a_mode_asks_for_primaries(mode, applies):
     made = Cut(mode=mode)
     made.asks("A", Action.GET, [15.0])
-    assert (primaries.RULE in {one.rule for one in standard(made.trial())}) is applies
+    assert (primaries.RULE.name in {one.rule for one in standard(made.trial())}) is applies
 
 
 @pytest.mark.parametrize(("pr", "pw", "overlaps"), [(2, 2, True), (1, 2, False), (0, 3, False)])

@@ -1,6 +1,6 @@
 """What was replaced or deleted, as anybody knows, does not come back."""
 
-from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import resurrection
 from tests.unit.chaos.checkers.histories import INFO, Told, fault
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Verdict, overall
+from chaos.checkers.outcomes import Verdict, overall
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Sample
 from chaos.checkers.rules import (
@@ -25,18 +25,19 @@ def test_objects_with_siblings_and_such_where_the_last_write_wins_have_rules_of_
     told = Told()
     told.ends(told.write("x"))
     names = [outcome.rule for outcome in standard(told.trial())]
-    assert lost_writes.RULE in names
-    assert last_write_wins.RULE not in names
+    assert lost_writes.RULE.name in names
+    assert last_write_wins.RULE.name not in names
     told.mode = LWW
     told.ends(stamped(told.write("y", key="l"), 1), key="l")
     names = [outcome.rule for outcome in standard(told.trial())]
-    assert lost_writes.RULE in names
-    assert last_write_wins.RULE in names
+    assert lost_writes.RULE.name in names
+    assert last_write_wins.RULE.name in names
     assert len(names) == len(set(names))
 
 
 @pytest.mark.parametrize(
-    ("kind", "rule"), [(Conflicts.SET, datatypes.RULE), (Conflicts.REDIS, redis_clients.RULE)]
+    ("kind", "rule"),
+    [(Conflicts.SET, datatypes.RULE.name), (Conflicts.REDIS, redis_clients.RULE.name)],
 )
 @pytest.mark.parametrize("shown", [("stored",), ("refused",)])
 def test_in_a_mixed_trial_each_rule_judges_its_own_keys(kind, rule, shown):
@@ -51,8 +52,8 @@ def test_in_a_mixed_trial_each_rule_judges_its_own_keys(kind, rule, shown):
     told.operations = [plain, *(replace(one, bucket="other") for one in writes)]
     trial = replace(told.trial(), last_reads=(replace(read, bucket="other"),))
     verdicts = {outcome.rule: outcome.verdict for outcome in standard(trial)}
-    assert verdicts[integrity.RULE] is verdicts[lost_writes.RULE] is Verdict.PASS
-    assert verdicts[rule] is verdicts[definite_failures.RULE]
+    assert verdicts[integrity.RULE.name] is verdicts[lost_writes.RULE.name] is Verdict.PASS
+    assert verdicts[rule] is verdicts[definite_failures.RULE.name]
     assert verdicts[rule] is (Verdict.PASS if shown == ("stored",) else Verdict.FAIL)
 
 
@@ -65,7 +66,7 @@ def test_a_token_holds_for_its_own_client_until_a_disk_is_lost(writer, lost_s, v
     told = Told(mode=mode, head={"modes": (mode,), "faults": (fault("wipe", lost_s, 9.0, "n1"),)})
     told.write("x", by=writer)
     told.read(by="c1")
-    assert _of(told, sessions.RULE) is verdict
+    assert _of(told, sessions.RULE.name) is verdict
 
 
 def test_a_good_trial_passes_every_rule_and_says_its_name() -> None:
@@ -73,16 +74,16 @@ def test_a_good_trial_passes_every_rule_and_says_its_name() -> None:
     told.ends(told.write("x"))
     outcomes = standard(told.trial())
     assert overall(outcome.verdict for outcome in outcomes) is Verdict.PASS
-    assert all(outcome.trial == "t" and outcome.said for outcome in outcomes)
+    assert all(outcome.trial == "t" and outcome.subject for outcome in outcomes)
 
 
 def test_hints_that_went_with_a_disk_are_no_breach_and_hints_that_vanished_are() -> None:
     told = Told(head={"hints": {"stored": 3, **dict.fromkeys(_OTHERS, 0)}})
     told.ends(told.write("x"))
-    assert _of(told, hints.RULE) is Verdict.FAIL
+    assert _of(told, hints.RULE.name) is Verdict.FAIL
     told.head["faults"] = (fault("wipe", 1.0, 2.0, "n1"),)
     told.samples = [sample(1.0), Sample(at_s=3.0, nodes={}, watched=9, divergent=1)]
-    assert _of(told, hints.RULE) is Verdict.PASS
+    assert _of(told, hints.RULE.name) is Verdict.PASS
 
 
 _OTHERS = ("delivered", "superseded", "expired", "held")

@@ -2,9 +2,9 @@
 
 import pytest
 
-from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import sibling_sets
-from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
+from tests.unit.chaos.checkers.histories import FAIL, INFO, Told, kinds
 
 
 def _check(told: Told) -> RuleOutcome:
@@ -19,9 +19,7 @@ def test_all_blind_writes_are_siblings_and_so_is_what_surfaced_late() -> None:
     told.ends(late, y, x)
     outcome = _check(told)
     assert outcome.verdict is Verdict.PASS
-    assert outcome.said == (
-        "1 key ended with exactly the values that nobody had replaced, at most 3 for a key"
-    )
+    assert (outcome.checked, outcome.numbers["most_siblings"]) == (1, 3)
 
 
 def test_a_sibling_that_is_missing_is_named() -> None:
@@ -46,7 +44,7 @@ def test_a_write_that_an_acknowledged_one_replaced_is_a_false_sibling() -> None:
     told.ends(x, y)
     outcome = _check(told)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (x.index,))
-    assert "though it was replaced" in outcome.said
+    assert kinds(outcome) == ["replaced"]
 
 
 def test_a_write_that_an_unknown_one_replaced_is_a_false_sibling_only_if_that_is_there() -> None:
@@ -84,13 +82,13 @@ def test_a_failed_write_is_nowhere() -> None:
     told.ends(x)
     outcome = _check(told)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (x.index,))
-    assert "was refused" in outcome.said
+    assert kinds(outcome) == ["refused"]
 
 
 def test_a_value_nobody_wrote_is_nowhere() -> None:
     told = Told()
     told.ends(told.write("x"), "from nowhere")
-    assert "'from nowhere' is in b/k, but was written by nobody" in _check(told).said
+    assert kinds(_check(told)) == ["unwritten"]
 
 
 def test_a_text_stored_twice_is_kept_as_long_as_either_may_stand() -> None:
@@ -145,7 +143,7 @@ def test_there_are_no_more_tombstones_than_deletes() -> None:
     x = told.write("x")
     told.delete(after=told.read(x), outcome=FAIL)
     told.ends(x, tombstones=1)
-    assert "b/k has 1 tombstone of 0 deletes" in _check(told).said
+    assert "tombstones" in kinds(_check(told))
 
 
 def test_replicas_that_differ_are_left_to_the_rule_of_convergence() -> None:
@@ -156,4 +154,4 @@ def test_replicas_that_differ_are_left_to_the_rule_of_convergence() -> None:
     told.ends(x, on=["n3"])
     outcome = _check(told)
     assert outcome.verdict is Verdict.PASS
-    assert "left out: 1 key whose replicas differ" in outcome.said
+    assert outcome.numbers["keys_left_out"] == 1

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.findings import RuleOutcome, Verdict
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Sample
 from chaos.checkers.rules import fault_effects
 from chaos.faults.links import Direction, Link, TrafficKind
@@ -13,6 +13,7 @@ from tests.unit.chaos.checkers.histories import (
     SIBLINGS,
     Told,
     fault,
+    is_unknown_for,
     probe,
     sample,
     stamped,
@@ -44,7 +45,7 @@ def _asked(told: Told, took_s: float, from_s: float, until_s: float, node: str =
 
 
 def test_a_trial_without_faults_has_nothing_to_feel() -> None:
-    assert _check(Told()).said == "nothing was broken"
+    assert (_check(Told()).verdict, _check(Told()).checked) == (Verdict.PASS, 0)
 
 
 @pytest.mark.parametrize(
@@ -60,24 +61,22 @@ def test_a_fault_that_nothing_felt_is_invalid_whatever_its_kind(kind: str, targe
         _asked(told, 0.01, *span)
     outcome = _check(told)
     assert outcome.verdict is Verdict.INVALID
-    assert f"no sign of '{kind} of {target}' ({kind}, 10.0 to 20.0 s)" in outcome.said
+    assert is_unknown_for(outcome, kind, target)
 
 
 @pytest.mark.parametrize(
-    ("figures", "said"),
+    ("figures", "sign"),
     [
-        ({"up": 4.0}, "n1 saw only 4 of 5 nodes"),
-        ({"peers_connected": 3.0}, "n1 was connected to 3 of 4 peers"),
+        ({"up": 4.0}, {"nodes_up_for_n1": 4}),
+        ({"peers_connected": 3.0}, {"peers_connected_to_n1": 3}),
     ],
 )
-def test_a_cut_is_felt_in_what_nodes_think_of_each_other(
-    figures: dict[str, float], said: str
-) -> None:
+def test_a_cut_is_felt_in_what_nodes_think_of_each_other(figures: dict[str, float], sign) -> None:
     told = _hit("cut", *CUT)
     _during(told, **figures)
     outcome = _check(told)
     assert outcome.verdict is Verdict.PASS
-    assert said in outcome.said
+    assert outcome.numbers == sign
 
 
 def test_what_nodes_far_from_a_cut_think_is_no_sign_of_it() -> None:
@@ -98,7 +97,7 @@ def test_a_cut_is_felt_in_requests_that_fail_more_often() -> None:
     assert _check(told).verdict is Verdict.INVALID
     told.read(at=(14.0, 14.1), outcome=INFO)
     told.read(at=(15.0, 15.1), outcome=INFO)
-    assert "3 of 43 requests failed" in _check(told).said
+    assert _check(told).numbers == {"failed_requests": 3}
 
 
 def test_a_cut_is_felt_in_counters_that_rise_faster_than_in_calm_times() -> None:
@@ -108,7 +107,7 @@ def test_a_cut_is_felt_in_counters_that_rise_faster_than_in_calm_times() -> None
     told.samples = [
         sample(s.at_s, stand_ins_asked_total=max(0.0, min(s.at_s - 10, 10))) for s in told.samples
     ]
-    assert "50 failed requests" in _check(told).said
+    assert _check(told).numbers == {"failed_requests_between_nodes": 50}
 
 
 def test_a_counter_that_began_anew_did_not_fall() -> None:
@@ -125,7 +124,7 @@ def test_slower_requests_are_a_sign_of_what_slows_them(kind: str) -> None:
     told = _hit(kind, "n1>n2")
     _asked(told, 0.01, 1.0, 9.0)
     _asked(told, 0.05, 10.0, 19.0)
-    assert "the p50 latency rose" in _check(told).said
+    assert [*_check(told).numbers] == ["rise_of_p50_latency_ms"]
 
 
 @pytest.mark.parametrize(
@@ -143,7 +142,7 @@ def test_one_slow_node_among_many_is_a_sign_by_its_own_requests() -> None:
     for node in (*NODES[:4] * 3, "n5"):
         _asked(told, 0.01, 1.0, 9.0, node=node)
         _asked(told, 0.05 if node == "n5" else 0.01, 10.0, 19.0, node=node)
-    assert "latency at n5 rose" in _check(told).said
+    assert [*_check(told).numbers] == ["rise_of_p50_latency_at_n5_ms"]
 
 
 def test_a_delay_that_lasts_all_the_time_is_known_by_a_probe_that_saw_it() -> None:
@@ -151,7 +150,7 @@ def test_a_delay_that_lasts_all_the_time_is_known_by_a_probe_that_saw_it() -> No
     _asked(told, 0.01, 1.0, 50.0)
     assert _check(told).verdict is Verdict.INVALID
     told.head["probes"] = (probe("latency"), probe("refuse"))
-    assert "was probed before: latency was looked at" in _check(told).said
+    assert _check(told).numbers == {"probes_of_latency": 1}
 
 
 def test_a_probe_is_not_enough_where_there_were_calm_times_to_compare_with() -> None:
@@ -169,7 +168,7 @@ def test_a_cut_beside_a_delay_that_lasts_all_the_time_is_held_against_times_with
     for span in ((1.0, 9.0), (10.0, 19.0), (22.0, 30.0)):
         _asked(told, 0.01, *span)
         told.read(at=(span[0], span[0] + 0.1), outcome=INFO)
-    assert "'cut of n1>n2 n2>n1'" in _check(told).said
+    assert is_unknown_for(_check(told), "n1>n2 n2>n1")
     told.read(at=(14.0, 14.1), outcome=INFO)
     assert _check(told).verdict is Verdict.PASS
 
@@ -180,8 +179,8 @@ def test_of_several_faults_the_one_that_nothing_felt_is_named() -> None:
     told.head["faults"] = (fault("cut", 10.0, 20.0, *CUT), fault("cut", 40.0, 45.0, "n3>n4"))
     outcome = _check(told)
     assert outcome.verdict is Verdict.INVALID
-    assert "n3>n4" in outcome.said
-    assert "n1>n2" not in outcome.said
+    assert is_unknown_for(outcome, "n3>n4")
+    assert not is_unknown_for(outcome, "n1>n2")
 
 
 @pytest.mark.parametrize(
@@ -200,7 +199,7 @@ def test_targets_are_known_as_links_and_ways_are_printed(target: str) -> None:
     ]
     assert _check(told).verdict is Verdict.PASS
     told.samples.append(Sample(at_s=59.5, nodes={}, link_bytes={"n2>n1": 5}))
-    assert "n1>n2 was to be broken" in _check(told).said
+    assert is_unknown_for(_check(told), "n1>n2")
 
 
 def test_a_broken_link_that_never_carried_a_byte_leads_past_the_mesh() -> None:
@@ -212,7 +211,7 @@ def test_a_broken_link_that_never_carried_a_byte_leads_past_the_mesh() -> None:
     told.samples.append(Sample(at_s=59.5, nodes={}, link_bytes={**flowing, "n2>n1": 0}))
     outcome = _check(told)
     assert outcome.verdict is Verdict.INVALID
-    assert "n2>n1 was to be broken, but never carried a byte" in outcome.said
+    assert is_unknown_for(outcome, "n2>n1")
 
 
 @pytest.mark.parametrize(
@@ -235,10 +234,10 @@ def test_that_a_process_ended_is_a_sign_and_that_it_was_told_to_pause_is_none(
 def test_a_pause_is_felt_by_the_other_nodes_or_by_who_asked_that_one() -> None:
     told = _hit("pause", "n2")
     told.samples[30] = sample(15.0, up=4.0)
-    assert "n1 saw only 4 of 5 nodes" in _check(told).said
+    assert _check(told).numbers == {"nodes_up_for_n1": 4}
     told = _hit("pause", "n2")
     told.read(node="n2", at=(15.0, 16.0), outcome=INFO)
-    assert "1 of 1 request failed" in _check(told).said
+    assert _check(told).numbers == {"failed_requests": 1}
 
 
 @pytest.mark.parametrize(("until_s", "verdict"), [(20.1, Verdict.PASS), (19.0, Verdict.INVALID)])
@@ -259,18 +258,18 @@ def test_what_the_paused_node_thinks_itself_is_no_sign_of_its_pause() -> None:
 def test_a_quick_restart_between_two_looks_is_known_by_the_process() -> None:
     told = _hit("kill", "n2")
     told.samples = [sample(s.at_s, os_pid=1.0 + (s.at_s > 10)) for s in told.samples]
-    assert "n2 restarted" in _check(told).said
+    assert _check(told).numbers == {"restarts_of_n2": 1}
 
 
 def test_a_wiped_disk_is_known_by_keys_that_differ_or_are_mended() -> None:
     told = _hit("wipe", "n2")
     told.samples[50] = Sample(at_s=25.0, nodes={}, watched=20, divergent=7)
-    assert "7 of 0 watched keys were not on all their primaries" in _check(told).said
+    assert _check(told).numbers == {"keys_missing_on_a_primary": 7}
     told = _hit("wipe", "n2")
     told.samples = [
         sample(s.at_s, exchange_keys_pulled_total=4.0 * (s.at_s > 30)) for s in told.samples
     ]
-    assert "20 keys were repaired" in _check(told).said
+    assert _check(told).numbers == {"keys_repaired": 20}
 
 
 @pytest.mark.parametrize("off_ms", [-30_000, 200])
@@ -283,7 +282,7 @@ def test_a_wrong_clock_is_known_by_the_times_of_values(mode: object, off_ms: int
     told.ends(stamped(right, 1_000_012_010), stamped(wrong, 1_000_013_010))
     assert _check(told).verdict is Verdict.INVALID
     told.ends(stamped(right, 1_000_012_010), stamped(wrong, 1_000_013_010 + off_ms))
-    assert "a value written through n2 is" in _check(told).said
+    assert [*_check(told).numbers] == ["clock_offset_of_n2_s"]
 
 
 def test_a_stamp_that_may_be_right_for_a_long_request_is_no_wrong_clock() -> None:
@@ -308,11 +307,12 @@ def test_a_failed_probe_makes_a_trial_invalid() -> None:
     told = Told(head={"probes": (probe("stall"), probe("leak test", passed=False))})
     outcome = fault_effects.probes_passed(told.trial())
     assert outcome.verdict is Verdict.INVALID
-    assert outcome.said == "the probe of leak test failed: leak test was looked at"
+    assert is_unknown_for(outcome, "leak test")
 
 
 def test_breaking_the_network_without_a_probe_makes_a_trial_invalid() -> None:
     assert fault_effects.probes_passed(_hit("cut", *CUT).trial()).verdict is Verdict.INVALID
     assert fault_effects.probes_passed(_hit("kill", "n1").trial()).verdict is Verdict.PASS
     told = Told(head={"probes": (probe("stall"),)})
-    assert fault_effects.probes_passed(told.trial()).said == "1 probe passed: stall"
+    outcome = fault_effects.probes_passed(told.trial())
+    assert (outcome.verdict, outcome.checked) == (Verdict.PASS, 1)

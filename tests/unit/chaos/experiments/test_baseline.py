@@ -1,12 +1,15 @@
 """The baseline's conclusion: all is answered, and the mesh stands beside the straight way."""
 
 import msgspec
+import pytest
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, Recording, Trial
 from chaos.experiments.catalogue.baseline import DIRECT, MESH, Baseline
 from chaos.experiments.runner.judging import AS_PREDICTED, judge
 from tests.unit.chaos.checkers.histories import Told, probe
+from tests.unit.chaos.experiments.findings import observed, rows
 from tests.unit.chaos.experiments.recordings import recording
 
 
@@ -36,14 +39,14 @@ def concluded(run: Recording) -> Findings:
 def test_a_healthy_cluster_answers_all() -> None:
     judgement = judge(Baseline(), both())
     assert judgement.verdict is Verdict.PASS
-    for figure in ("100.0 %", "4.0 ms through", "2.0 ms without"):
-        assert figure in judgement.findings.observed
+    names = "answered_percent", "with_proxies_ms", "without_ms"
+    assert observed(judgement.findings, *names) == [pytest.approx((100, 4, 2))]
 
 
 def test_a_request_in_a_hundred_without_an_answer_is_too_many() -> None:
     judgement = judge(Baseline(), both(unanswered=2))
     assert judgement.verdict is Verdict.FAIL
-    outcomes = [rule for rule in judgement.findings.rules if rule.rule == AS_PREDICTED]
+    outcomes = [rule for rule in judgement.findings.rules if rule.rule == AS_PREDICTED.name]
     assert {one.trial: one.verdict for one in outcomes} == {
         MESH: Verdict.FAIL,
         DIRECT: Verdict.PASS,
@@ -51,20 +54,16 @@ def test_a_request_in_a_hundred_without_an_answer_is_too_many() -> None:
 
 
 def test_each_trial_has_a_figure_of_its_own() -> None:
-    figures = concluded(both(unanswered=1)).figures
+    figures = concluded(both(unanswered=1)).measurements
     assert [figure.trial for figure in figures] == [MESH, DIRECT]
     assert [figure.holds for figure in figures] == [True, True]
 
 
 def test_the_table_sets_both_ways_side_by_side() -> None:
     [table] = concluded(both()).tables
-    assert table.rows == (
-        ("read, p50", "2.0", "1.0"),
-        ("read, p99", "2.0", "1.0"),
-        ("write, p50", "4.0", "2.0"),
-        ("write, p99", "4.0", "2.0"),
-    )
-    assert table.columns == ("", "with proxies", "without")
+    assert [row[0] for row in rows(table)] == ["read, p50", "read, p99", "write, p50", "write, p99"]
+    assert [row["with_proxies_ms"] for row in table.records] == pytest.approx([2, 2, 4, 4])
+    assert [row["without_ms"] for row in table.records] == pytest.approx([1, 1, 2, 2])
 
 
 def test_what_was_put_in_place_before_is_not_timed() -> None:
@@ -76,4 +75,4 @@ def test_what_was_put_in_place_before_is_not_timed() -> None:
     run = recording(
         msgspec.structs.replace(slow, operations=(*preloads, *slow.operations)), trial(DIRECT, 2.0)
     )
-    assert concluded(run).tables[0].rows[-1] == ("write, p99", "4.0", "2.0")
+    assert rows(concluded(run).tables[0])[-1][1:] == pytest.approx((4, 2))

@@ -1,10 +1,11 @@
 """E8's conclusion: what is put in stays, what is taken out may return, but not from nowhere."""
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome
 from chaos.experiments.catalogue.cart import EXPLAINED, KEPT, LAST, SLOPPY, STRICT, CartSplit
 from chaos.experiments.measurements.cart_returns import Return, returns
-from tests.unit.chaos.experiments.findings import rule
+from tests.unit.chaos.experiments.findings import observed, rule
 from tests.unit.chaos.experiments.recordings import recording
 from tests.unit.chaos.experiments.sets import Kept, Sets
 
@@ -38,8 +39,11 @@ def test_an_item_returns_from_the_cart_of_who_had_not_seen_it_go() -> None:
     findings = concluded(taken_out_on_one_side())
     assert rule(findings, KEPT).verdict is Verdict.PASS
     assert rule(findings, EXPLAINED).verdict is Verdict.PASS
-    assert rule(findings, EXPLAINED).said.startswith("of 1 item taken out 1 came back")
-    assert "of 4 items put in, 0 were lost, and of 1 taken out, 1 came back" in findings.observed
+    assert (rule(findings, EXPLAINED).checked, rule(findings, EXPLAINED).numbers) == (
+        1,
+        {"came_back": 1},
+    )
+    assert observed(findings, "added", "lost", "removed", "back")[0] == (4, 0, 1, 1)
 
 
 def test_what_brought_it_back_is_named() -> None:
@@ -62,7 +66,7 @@ def test_an_item_that_returns_from_nowhere_is_the_stores_fault() -> None:
     sets.ends(CART, first)
     outcome = rule(concluded(sets), EXPLAINED)
     assert outcome.verdict is Verdict.FAIL
-    assert outcome.said.startswith("1 came back although no concurrent cart had them: item 1")
+    assert len(outcome.breaches) == 1
     assert outcome.evidence == (3,)
 
 
@@ -95,7 +99,7 @@ def test_an_item_that_is_gone_though_nobody_took_it_out_is_lost() -> None:
     sets.ends(CART, one)
     outcome = rule(concluded(sets), KEPT)
     assert outcome.verdict is Verdict.FAIL
-    assert "item 3 of sloppy/k" in outcome.said
+    assert [one.place for one in outcome.breaches] == [("sloppy", "k")]
 
 
 def test_what_the_last_write_loses_is_counted_and_no_failure() -> None:
@@ -105,7 +109,7 @@ def test_what_the_last_write_loses_is_counted_and_no_failure() -> None:
     sets.ends(cart, sets.adds(cart, "c4", 12, "1 3", first))
     findings = concluded(sets)
     assert rule(findings, KEPT).verdict is Verdict.PASS
-    assert "Last write wins lost 1 of 3" in findings.observed
+    assert observed(findings, "lost", "added")[1] == (1, 3)
 
 
 def test_carts_that_nobody_used_prove_nothing() -> None:

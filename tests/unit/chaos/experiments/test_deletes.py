@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
 from chaos.experiments.catalogue.deletes import ONE, SLOPPY, STRICT, Deletes
@@ -57,7 +58,7 @@ def test_what_stays_away_passes_all_rules() -> None:
     story.read(at=(4.0, 4.1))
     story.read(at=(31.0, 31.1), note=LOOK)
     findings = story.concluded()
-    assert [one.said for one in findings.rules if one.verdict is not Verdict.PASS] == []
+    assert [one for one in findings.rules if one.verdict is not Verdict.PASS] == []
 
 
 @pytest.mark.parametrize("at", [(4.0, 4.1), (31.0, 31.1)])
@@ -127,7 +128,7 @@ def test_a_tombstone_that_is_left_on_a_node_is_found_out() -> None:
     story.told.ends(tombstones=1, on=["n2"])
     outcome = rule(story.concluded(), FORGETS)
     assert outcome.verdict is Verdict.FAIL
-    assert "n2 still holds a tombstone of b/k" in outcome.said
+    assert [(one.node, one.place) for one in outcome.breaches] == [("n2", ("b", "k"))]
 
 
 def test_a_tombstone_beside_a_value_is_none_to_forget() -> None:

@@ -4,7 +4,8 @@ from collections.abc import Mapping
 
 import pytest
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, Recording
 from chaos.experiments.catalogue.flapping import CALM, MODES, Flapping
 from chaos.experiments.catalogue.half_split import SIDES
@@ -48,33 +49,38 @@ def test_what_the_cuts_explain_is_no_storm() -> None:
     findings = concluded(peer_dials_total=3.0, opinions_changed_total=2.0, hints_stored_total=1.0)
     outcome = rule(findings, CALM, "drop")
     assert outcome.verdict is Verdict.PASS
-    assert "15 dials (limit 50)" in outcome.said
-    assert "10 changes between up and down (limit 16)" in outcome.said
-    assert "5 hints stored (limit 15)" in outcome.said
+    assert outcome.numbers == {
+        "dials": 15,
+        "changes": 10,
+        "hints": 5,
+        "dials_max": 50,
+        "changes_max": 16,
+        "hints_max": 15,
+    }
 
 
 @pytest.mark.parametrize(
-    ("name", "said"),
+    ("name", "number"),
     [
-        ("peer_dials_total", "500 dials"),
-        ("opinions_changed_total", "500 changes"),
-        ("hints_stored_total", "500 hints stored"),
+        ("peer_dials_total", "dials"),
+        ("opinions_changed_total", "changes"),
+        ("hints_stored_total", "hints"),
     ],
 )
-def test_a_storm_of_any_kind_fails(name: str, said: str) -> None:
+def test_a_storm_of_any_kind_fails(name: str, number: str) -> None:
     quiet = {"peer_dials_total": 3.0, "opinions_changed_total": 2.0}
     outcome = rule(concluded(**{**quiet, name: 100.0}), CALM, "drop")
     assert outcome.verdict is Verdict.FAIL
-    assert said in outcome.said
+    assert outcome.numbers[number] == 500
 
 
 def test_where_nobody_dialled_the_network_did_not_flap() -> None:
     outcome = rule(concluded(opinions_changed_total=2.0), CALM, "drop")
     assert outcome.verdict is Verdict.INVALID
-    assert "no dials" in outcome.said
+    assert outcome.numbers["dials"] == 0
 
 
 def test_requests_that_fail_after_the_last_cut_are_not_as_predicted() -> None:
     made = run({"peer_dials_total": 3.0}, afterwards=Outcome.INFO)
-    [outcome] = [r for r in judge(Flapping(), made).findings.rules if r.rule == AS_PREDICTED]
+    [outcome] = [r for r in judge(Flapping(), made).findings.rules if r.rule == AS_PREDICTED.name]
     assert outcome.verdict is Verdict.FAIL

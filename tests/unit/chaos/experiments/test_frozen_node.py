@@ -2,7 +2,8 @@
 
 import pytest
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.experiments.catalogue.frozen_node import (
     MODES,
@@ -12,7 +13,7 @@ from chaos.experiments.catalogue.frozen_node import (
     is_written_without,
 )
 from tests.unit.chaos.checkers.histories import INFO, PRIMARIES, Told, fault, marks, placed
-from tests.unit.chaos.experiments.findings import looked, rule
+from tests.unit.chaos.experiments.findings import looked, measured, rule
 from tests.unit.chaos.experiments.recordings import recording
 
 FROZEN = PRIMARIES[0]
@@ -35,14 +36,10 @@ def concluded(*, told: Told | None = None, back_at_s: float | None = 11.0) -> Fi
     return FrozenNode().conclude(recording(told.trial()))
 
 
-def measured(findings: Findings, label: str) -> float | None:
-    return next(figure.measured for figure in findings.figures if figure.label.startswith(label))
-
-
 def test_a_node_that_everybody_takes_for_up_again_is_taken_in() -> None:
     findings = concluded()
     assert rule(findings, TAKEN_IN).verdict is Verdict.PASS
-    assert measured(findings, "until all saw") == pytest.approx(1.0)
+    assert measured(findings)["until_all_saw_all_as_up_s"] == pytest.approx(1.0)
 
 
 @pytest.mark.parametrize("back_at_s", [None, 25.0])
@@ -56,9 +53,9 @@ def test_what_waits_in_the_first_second_is_held_against_what_had_to() -> None:
     told.write("handed to who stands still", node="n4", at=(2.1, 3.1), outcome=INFO)
     told.read(node="n2", at=(2.2, 2.3))
     told.write("later", node="n2", at=(3.5, 3.6), outcome=INFO)
-    found = {figure.label: figure for figure in concluded(told=told).figures}
-    writes = found["writes answered in the first second, by other nodes"]
-    reads = found["reads answered in the first second, by other nodes"]
+    found = {figure.name: figure for figure in concluded(told=told).measurements}
+    writes = found["writes_answered_in_the_first_second_percent"]
+    reads = found["reads_answered_in_the_first_second_percent"]
     assert (writes.measured, writes.predicted) == (50.0, 50.0)
     assert (reads.measured, reads.predicted) == (100.0, 100.0)
 
@@ -66,7 +63,7 @@ def test_what_waits_in_the_first_second_is_held_against_what_had_to() -> None:
 def test_a_write_that_is_answered_though_it_needs_who_stands_still_is_not_as_predicted() -> None:
     told = Told(mode=STRICT)
     told.write("x", node="n4", at=(2.1, 2.2))
-    figures = concluded(told=told).figures
+    figures = concluded(told=told).measurements
     assert not all(figure.holds for figure in figures)
 
 
@@ -78,8 +75,8 @@ def test_writes_that_are_first_seen_when_it_goes_on_came_late() -> None:
     told.read(early, node="n2", at=(5.0, 5.1))
     told.read(early, late, node="n2", at=(10.5, 10.6))
     findings = concluded(told=told)
-    assert measured(findings, "writes without an answer") == 3
-    assert measured(findings, "of these, seen only after") == 1
+    assert measured(findings)["writes_without_an_answer"] == 3
+    assert measured(findings)["writes_seen_only_afterwards"] == 1
 
 
 @pytest.mark.parametrize(

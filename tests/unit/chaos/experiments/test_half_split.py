@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
 from chaos.experiments.catalogue.half_split import MODES, SIDES, HalfSplit
@@ -23,31 +23,32 @@ def cut(mode: ConsistencyMode, *, a_percent: int, b_percent: int) -> Cut:
     return made
 
 
-def verdict_on_predictions(made: Cut) -> tuple[Verdict, str]:
+def verdict_on_predictions(made: Cut) -> tuple[Verdict, int, list[tuple]]:
     judgement = judge(HalfSplit(), recording(made.trial(), experiment="half-split"))
-    [outcome] = [rule for rule in judgement.findings.rules if rule.rule == AS_PREDICTED]
-    return outcome.verdict, outcome.said
+    [outcome] = [rule for rule in judgement.findings.rules if rule.rule == AS_PREDICTED.name]
+    missed = [row for row in judgement.findings.availability if not row.holds]
+    assert len(outcome.breaches) == len(missed)
+    return outcome.verdict, outcome.checked, [(m.side, m.measured, m.predicted) for m in missed]
 
 
 @pytest.mark.parametrize(("mode", "b_percent"), [(STRICT, 0), (SLOPPY, 100)])
 def test_what_the_ring_foretells_passes(mode: ConsistencyMode, b_percent: int) -> None:
-    verdict, said = verdict_on_predictions(cut(mode, a_percent=100, b_percent=b_percent))
-    assert (verdict, said) == (
-        Verdict.PASS,
-        "2 figures compared, none beyond its tolerance",
+    verdict, compared, missed = verdict_on_predictions(
+        cut(mode, a_percent=100, b_percent=b_percent)
     )
+    assert (verdict, compared, missed) == (Verdict.PASS, 2, [])
 
 
 def test_a_strict_quorum_that_is_answered_where_it_cannot_be_fails() -> None:
-    verdict, said = verdict_on_predictions(cut(STRICT, a_percent=100, b_percent=100))
+    verdict, compared, missed = verdict_on_predictions(cut(STRICT, a_percent=100, b_percent=100))
     assert verdict is Verdict.FAIL
-    assert said == "strict 2/2, reads on side B: 100.0 % of 70, predicted 0.0 %"
+    assert (compared, missed) == (2, [("B", 100, 0)])
 
 
 def test_a_sloppy_quorum_that_is_not_answered_fails() -> None:
-    verdict, said = verdict_on_predictions(cut(SLOPPY, a_percent=100, b_percent=90))
+    verdict, compared, missed = verdict_on_predictions(cut(SLOPPY, a_percent=100, b_percent=90))
     assert verdict is Verdict.FAIL
-    assert said == "sloppy 2/2, reads on side B: 90.0 % of 70, predicted 100.0 %"
+    assert (compared, missed) == (2, [("B", 90, 100)])
 
 
 def test_every_way_to_cut_is_a_trial() -> None:

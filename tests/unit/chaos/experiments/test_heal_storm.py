@@ -1,10 +1,11 @@
 """What is concluded of a heal under load: whether clients were served, and recovery ended."""
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome
 from chaos.experiments.catalogue.heal_storm import DRAINED, SERVED, SIDES, SLOPPY, HealStorm
 from tests.unit.chaos.checkers.histories import Told, fault, marks
-from tests.unit.chaos.experiments.findings import looked, rule
+from tests.unit.chaos.experiments.findings import looked, measured, rule
 from tests.unit.chaos.experiments.recordings import recording
 
 
@@ -32,33 +33,29 @@ def concluded(
     return HealStorm().conclude(recording(told.trial()))
 
 
-def figures(findings: Findings) -> dict[str, float | None]:
-    return {figure.label: figure.measured for figure in findings.figures}
-
-
 def test_a_recovery_that_ends_while_clients_are_served_is_well() -> None:
     findings = concluded()
     assert [outcome.verdict for outcome in findings.rules] == [Verdict.PASS] * 2
-    found = figures(findings)
-    assert found["hints held when it was healed"] == 100
-    assert found["until they were delivered"] is not None
+    found = measured(findings)
+    assert found["hints_held_at_the_healing"] == 100
+    assert found["until_they_were_delivered_s"] is not None
 
 
 def test_the_tail_is_held_against_that_before_the_cut() -> None:
-    found = figures(concluded(took_s=0.05))
-    [times] = [measured for label, measured in found.items() if "ratio" in label]
+    found = measured(concluded(took_s=0.05))
+    times = found["ratio_of_the_p99s"]
     assert times is not None
     assert round(times) == 5
 
 
 def test_the_rate_of_the_repair_is_told() -> None:
-    assert figures(concluded())["keys repaired in a second, at most"] == 50
+    assert measured(concluded())["most_keys_repaired_in_a_second"] == 50
 
 
 def test_hints_that_wait_until_clients_are_silent_are_found_out() -> None:
     outcome = rule(concluded(left=60.0), DRAINED)
     assert outcome.verdict is Verdict.FAIL
-    assert "of 100 hints 60 were left" in outcome.said
+    assert (outcome.checked, outcome.numbers["left"]) == (100, 60)
 
 
 def test_a_cut_that_left_no_hint_proves_nothing() -> None:

@@ -1,6 +1,7 @@
 """What is concluded of hints: that they survived, went out, and did it alone."""
 
-from chaos.checkers.findings import Findings, Measurement, Verdict
+from chaos.checkers.findings import Findings, Measurement
+from chaos.checkers.outcomes import Verdict
 from chaos.experiments.catalogue.hinted_handoff import (
     ALONE,
     AT_ONCE,
@@ -54,7 +55,7 @@ def concluded(
 
 
 def held(findings: Findings) -> Measurement:
-    return next(figure for figure in findings.figures if figure.predicted is not None)
+    return next(figure for figure in findings.measurements if figure.predicted is not None)
 
 
 def test_a_hint_is_expected_for_each_key_of_the_dead_home_written_meanwhile() -> None:
@@ -70,7 +71,7 @@ def test_fewer_hints_than_keys_are_not_as_predicted() -> None:
 def test_hints_that_died_with_their_holder_are_found_out() -> None:
     outcome = rule(concluded(delivered=1.0), SURVIVE)
     assert outcome.verdict is Verdict.FAIL
-    assert "n4 held 2 hints when it was killed, and delivered 1" in outcome.said
+    assert (outcome.checked, outcome.numbers) == (2, {"delivered": 1})
 
 
 def test_a_holder_without_hints_proves_nothing() -> None:
@@ -80,7 +81,7 @@ def test_a_holder_without_hints_proves_nothing() -> None:
 def test_hints_that_wait_for_another_dead_node_are_found_out() -> None:
     outcome = rule(concluded(left=3.0), AT_ONCE)
     assert outcome.verdict is Verdict.FAIL
-    assert "3 hints undelivered" in outcome.said
+    assert outcome.numbers == {"undelivered": 3}
 
 
 def test_hints_that_nobody_counted_prove_nothing() -> None:
@@ -90,4 +91,4 @@ def test_hints_that_nobody_counted_prove_nothing() -> None:
 def test_help_by_anti_entropy_makes_it_worthless() -> None:
     outcome = rule(concluded(mended=1.0), ALONE)
     assert outcome.verdict is Verdict.INVALID
-    assert "anti-entropy repaired 1 keys" in outcome.said
+    assert outcome.numbers["by_anti_entropy"] == 1

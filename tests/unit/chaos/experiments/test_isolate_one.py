@@ -1,6 +1,7 @@
 """What is concluded where one node is alone: what it can answer, and that the others go on."""
 
-from chaos.checkers.findings import Judgement, Verdict
+from chaos.checkers.findings import Judgement
+from chaos.checkers.outcomes import Rule, Verdict
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules import quorum_intersection
 from chaos.experiments.catalogue.half_split import MODES
@@ -20,9 +21,11 @@ def judged(*, alone: bool = False, others: bool = True) -> Judgement:
     return judge(IsolateOne(), recording(made.trial(), experiment="isolate-one"))
 
 
-def outcome(judgement: Judgement, rule: str) -> tuple[Verdict, str]:
-    [found] = [one for one in judgement.findings.rules if one.rule == rule]
-    return found.verdict, found.said
+def outcome(judgement: Judgement, rule: Rule) -> tuple[Verdict, list[tuple]]:
+    """Its verdict, and the shares that are not as predicted."""
+    [found] = [one for one in judgement.findings.rules if one.rule == rule.name]
+    missed = [row for row in judgement.findings.availability if not row.holds]
+    return found.verdict, [(row.side, row.measured, row.predicted) for row in missed]
 
 
 def test_who_is_alone_has_no_quorum_and_the_others_have_theirs() -> None:
@@ -32,12 +35,12 @@ def test_who_is_alone_has_no_quorum_and_the_others_have_theirs() -> None:
 
 
 def test_a_quorum_of_one_that_is_called_two_fails() -> None:
-    verdict, said = outcome(judged(alone=True), AS_PREDICTED)
+    verdict, missed = outcome(judged(alone=True), AS_PREDICTED)
     assert verdict is Verdict.FAIL
-    assert said == "strict 2/2, reads on side alone: 100.0 % of 60, predicted 0.0 %"
+    assert missed == [("alone", 100, 0)]
 
 
 def test_a_majority_that_suffers_with_who_is_alone_fails() -> None:
-    verdict, said = outcome(judged(others=False), AS_PREDICTED)
+    verdict, missed = outcome(judged(others=False), AS_PREDICTED)
     assert verdict is Verdict.FAIL
-    assert "side others" in said
+    assert missed == [("others", 0, 100)]

@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import RecordedFault
 from chaos.experiments.catalogue.kill_storm import RECOVERS, RECOVERS_S_MAX, STRICT, KillStorm
 from tests.unit.chaos.checkers.histories import FAIL, NODES, OK, Told, fault, marks
@@ -42,14 +43,14 @@ def concluded(*, back_after_s: float = 1.0, answered: bool = True) -> Findings:
 def test_the_time_from_start_to_service_is_told() -> None:
     outcome = rule(concluded(back_after_s=1.5), RECOVERS)
     assert outcome.verdict is Verdict.PASS
-    assert "12 kills" in outcome.said
-    assert "within 1.5 s" in outcome.said
+    assert outcome.checked == 12
+    assert outcome.numbers["slowest_start_s"] == 1.5
 
 
 def test_a_node_that_takes_too_long_is_found_out() -> None:
     outcome = rule(concluded(back_after_s=RECOVERS_S_MAX + 1), RECOVERS)
     assert outcome.verdict is Verdict.FAIL
-    assert "kill of n1 at 5.0 s, served again after 21.0 s" in outcome.said
+    assert (len(outcome.breaches), outcome.numbers["slowest_start_s"]) == (5, 21)
 
 
 @pytest.mark.parametrize(("answered", "measured"), [(False, 0.0), (True, 33.3)])

@@ -1,6 +1,7 @@
 """What is concluded of anti-entropy: what moved, what was sent, and against what."""
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.experiments.catalogue.lost_disk import (
     ALONE,
     LITTLE,
@@ -10,7 +11,7 @@ from chaos.experiments.catalogue.lost_disk import (
     LostDisk,
 )
 from tests.unit.chaos.checkers.histories import PRIMARIES, Told, fault, marks
-from tests.unit.chaos.experiments.findings import looked, rule
+from tests.unit.chaos.experiments.findings import looked, measured, rule
 from tests.unit.chaos.experiments.recordings import recording
 
 NODE = PRIMARIES[0]
@@ -66,7 +67,7 @@ def concluded(
 def test_a_wiped_disk_differs_in_all_that_it_held() -> None:
     findings = concluded()
     assert all(outcome.verdict is Verdict.PASS for outcome in findings.rules)
-    moved, sent, _ = findings.figures
+    moved, sent, _ = findings.measurements
     assert (moved.measured, moved.predicted) == (10.0, 10)
     assert sent.measured == 10.0
 
@@ -74,13 +75,13 @@ def test_a_wiped_disk_differs_in_all_that_it_held() -> None:
 def test_a_node_that_was_away_differs_in_what_was_written_meanwhile() -> None:
     findings = concluded(wiped=False, pulled=2.0, sent_bytes=2500.0, missed=2)
     assert rule(findings, PROPORTIONAL).verdict is Verdict.PASS
-    assert "2 keys differed, and 2 copies" in rule(findings, PROPORTIONAL).said
+    assert (rule(findings, PROPORTIONAL).checked, measured(findings)["keys_copied"]) == (2, 2)
 
 
 def test_moving_everything_for_few_differences_is_found_out() -> None:
     outcome = rule(concluded(wiped=False, pulled=10.0, missed=2), PROPORTIONAL)
     assert outcome.verdict is Verdict.FAIL
-    assert "2 keys differed, and 10 copies" in outcome.said
+    assert (outcome.checked, outcome.numbers) == (2, {"copies": 10})
 
 
 def test_sending_everything_for_few_differences_is_found_out() -> None:
@@ -96,7 +97,7 @@ def test_what_differs_in_nothing_proves_nothing() -> None:
 def test_keys_that_came_another_way_prove_nothing() -> None:
     outcome = rule(concluded(pulled=3.0), PROPORTIONAL)
     assert outcome.verdict is Verdict.INVALID
-    assert "of 10 keys only 3 were copied" in outcome.said
+    assert (outcome.checked, outcome.numbers) == (10, {"copies": 3})
 
 
 def test_that_nothing_moves_is_for_the_rule_of_convergence_to_say() -> None:

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, HeldValue, Operation, Outcome, Trial
 from chaos.checkers.recordings.values import TaggedValue
@@ -54,14 +54,13 @@ def test_additions_that_are_all_there_are_no_loss() -> None:
     trial = sets(element(1, "x"), element(2, "y"))
     outcome = nothing_lost(trial)
     assert outcome.verdict is Verdict.PASS
-    assert outcome.said == "all 2 acknowledged additions are in their sets in the end"
+    assert outcome.checked == 2
 
 
 def test_a_set_with_siblings_that_lost_an_addition_fails() -> None:
     outcome = nothing_lost(sets(element(2, "y")))
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (1,)
-    assert "write #1 of k" in outcome.said
 
 
 def test_where_nothing_was_added_nothing_is_proved() -> None:
@@ -157,4 +156,5 @@ def test_the_matrix_concludes_from_the_trials_that_there_are() -> None:
     named = msgspec.structs.replace(split, head=msgspec.structs.replace(split.head, name="split"))
     findings = Matrix().conclude(recording(named))
     assert [dot.fault for dot in findings.cap] == ["split 2 | 3"]
-    assert "sloppy 1/1 had the most stale reads: 100 %" in findings.observed
+    assert [(dot.mode, dot.stale) for dot in findings.cap] == [("sloppy 1/1", 100)]
+    assert [one.template for one in findings.observations] == ["{cap}"]

@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Availability, RuleOutcome, Verdict
+from chaos.checkers.findings import Availability
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.predictions.availability import all_but
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome, Trial
@@ -12,11 +13,10 @@ from chaos.experiments.measurements.availability import (
     TAIL_S,
     asked_everywhere,
     availability,
-    availability_in_words,
-    percent_ok,
     quantile_ms,
 )
-from tests.unit.chaos.checkers.histories import Told
+from chaos.report.times import percent_ok
+from tests.unit.chaos.checkers.histories import Told, is_unknown_for
 from tests.unit.chaos.experiments.recordings import Cut
 
 GET, PUT, DELETE = Action.GET, Action.PUT, Action.DELETE
@@ -109,26 +109,6 @@ def test_without_a_fault_that_was_known_there_is_no_row() -> None:
     assert availability([told.trial()]) == ()
 
 
-def test_words_tell_the_worst_of_a_mode_and_no_average() -> None:
-    cut = Cut(mode=STRICT)
-    cut.asks("A", GET, KNOWN)
-    cut.asks("B", GET, KNOWN, answered=False)
-    words = availability_in_words(availability([cut.trial()]))
-    assert "on side A, all requests were answered with strict 2/2" in words
-    assert "On side B, the lowest share answered was 0 % of reads with strict 2/2" in words
-
-
-def test_words_name_the_greatest_distance_from_a_prediction() -> None:
-    cut = Cut(mode=STRICT)
-    cut.asks("A", GET, KNOWN[:9])
-    cut.asks("A", GET, KNOWN[9:], answered=False)
-    assert "10.0 percentage points" in availability_in_words(availability([cut.trial()]))
-
-
-def test_words_say_if_nothing_was_measured() -> None:
-    assert availability_in_words(()) == "No request was sent while a fault was known."
-
-
 def test_of_no_requests_there_is_no_share() -> None:
     assert (percent_ok([]), quantile_ms([], 0.5)) == (None, None)
 
@@ -159,8 +139,8 @@ def on_both_sides() -> Cut:
 def test_a_share_on_each_side_is_enough() -> None:
     outcome = everywhere(on_both_sides().trial())
     assert outcome.verdict is Verdict.PASS
-    assert "2 groups" in outcome.said
-    assert "at least 7 requests" in outcome.said
+    assert outcome.checked == 2
+    assert outcome.numbers == {"fewest_requests": 7}
 
 
 def test_a_side_that_asked_only_while_all_was_well_proves_nothing() -> None:
@@ -169,7 +149,7 @@ def test_a_side_that_asked_only_while_all_was_well_proves_nothing() -> None:
     cut.asks("B", PUT, [9.0])
     outcome = everywhere(cut.trial())
     assert outcome.verdict is Verdict.INVALID
-    assert outcome.said == "no write in mode strict 2/2 on side B"
+    assert is_unknown_for(outcome, "write", "strict 2/2", "B")
 
 
 def test_a_fault_that_was_never_known_proves_nothing() -> None:
@@ -183,4 +163,4 @@ def test_objects_whose_place_is_not_known_prove_nothing() -> None:
     head = msgspec.structs.replace(trial.head, placements=())
     outcome = everywhere(msgspec.structs.replace(trial, head=head))
     assert outcome.verdict is Verdict.INVALID
-    assert outcome.said == "nothing is predicted for 2 groups of requests"
+    assert is_unknown_for(outcome, "2")

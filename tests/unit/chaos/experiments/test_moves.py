@@ -3,11 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, ReplicaState, TimeBounds
 from chaos.experiments.measurements.moves import all_answered, by_phase, phases, what_clients_saw
 from tests.unit.chaos.checkers.histories import marks
+from tests.unit.chaos.experiments.findings import observed
 from tests.unit.chaos.experiments.recordings import Cut
 
 
@@ -24,8 +25,14 @@ def trial(*, fails_at_s=11.0, has_moved=True, digest="1"):
 
 def test_requests_are_counted_by_phase():
     findings = what_clients_saw([trial()])
-    assert [float(row[5]) for row in findings.tables[0].rows] == [100, 50, 100, 100, 100]
-    assert findings.figures[0].measured == 12.0
+    assert [row["answered_percent"] for row in findings.tables[0].records] == [
+        100,
+        50,
+        100,
+        100,
+        100,
+    ]
+    assert findings.measurements[0].measured == 12.0
     assert findings.rules[0].verdict is Verdict.PASS
 
 
@@ -45,10 +52,10 @@ def test_the_summary_counts_the_same_requests_as_the_phase_of_the_fault():
     }
     slow = replace(made.head.faults[0], **edges)
     findings = by_phase([replace(made, head=replace(made.head, faults=(slow,)))])
-    [row] = [row for row in findings.tables[0].rows if row[0] == "fault"]
-    assert (row[1], row[4]) == ("9.0 to 21.0 s", "3")
-    assert "9.0 to 21.0 s" in findings.observed
-    assert "3 of 3" in findings.observed
+    [row] = [row for row in findings.tables[0].records if row["phase"] == "fault"]
+    assert (row["time_s"], row["requests"]) == ((9, 21), 3)
+    assert observed(findings, "from_s", "until_s") == [(9, 21)]
+    assert observed(findings, "answered", "sent") == [(3, 3)]
 
 
 def test_a_move_may_begin_before_the_fault_and_outlast_it():

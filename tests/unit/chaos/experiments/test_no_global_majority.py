@@ -2,7 +2,8 @@
 
 import pytest
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.experiments.catalogue.no_global_majority import (
     BRIDGE,
     RING,
@@ -11,7 +12,7 @@ from chaos.experiments.catalogue.no_global_majority import (
     NoGlobalMajority,
 )
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
-from tests.unit.chaos.experiments.findings import looked, rule
+from tests.unit.chaos.experiments.findings import looked, rows, rule
 from tests.unit.chaos.experiments.recordings import named, recording
 
 
@@ -46,7 +47,7 @@ def test_opinions_that_stay_are_well(shape: str) -> None:
 def test_opinions_that_flap_fail() -> None:
     outcome = rule(concluded(changes=60.0), STEADY, RING)
     assert outcome.verdict is Verdict.FAIL
-    assert "24.2 times a minute" in outcome.said
+    assert round(outcome.numbers["changes_per_node_and_minute"], 1) == 24.2
 
 
 def test_of_a_cut_that_nobody_knew_of_nothing_is_concluded() -> None:
@@ -55,8 +56,8 @@ def test_of_a_cut_that_nobody_knew_of_nothing_is_concluded() -> None:
 
 def test_who_is_asked_decides_what_can_be_answered() -> None:
     ring, bridge = concluded().tables
-    assert [row[:2] for row in ring.rows[:2]] == [("n1", "n1 n2 n5"), ("n2", "n1 n2 n3")]
-    assert [row[1] for row in bridge.rows] == [
+    assert [row[:2] for row in rows(ring)[:2]] == [("n1", "n1 n2 n5"), ("n2", "n1 n2 n3")]
+    assert [row[1] for row in rows(bridge)] == [
         "n1 n2 n3",
         "n1 n2 n3",
         "n1 n2 n3 n4 n5",

@@ -1,13 +1,15 @@
 """What is concluded where one node is not heard: what became of writes nobody heard of again."""
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import HeldValue, Outcome, Trial
 from chaos.experiments.catalogue.one_way import ALL, REPLIES, REQUESTS, OneWay, done_once
 from chaos.experiments.runner.judging import AS_PREDICTED, judge
 from tests.unit.chaos.checkers.histories import INFO, Told, fault, marks
+from tests.unit.chaos.experiments.findings import rows
 from tests.unit.chaos.experiments.recordings import named, recording
 
-DONE = "of these, stored anyway"
+DONE = "unknown_writes_stored_anyway_percent"
 
 
 def trial(name: str, *, kept: bool = True, twice: bool = False, shown: bool = False) -> Trial:
@@ -34,7 +36,7 @@ def concluded(replies: Trial) -> Findings:
 
 
 def done_percent(findings: Findings) -> float | None:
-    [found] = [f.measured for f in findings.figures if (f.label, f.trial) == (DONE, REPLIES)]
+    [found] = [f.measured for f in findings.measurements if (f.name, f.trial) == (DONE, REPLIES)]
     return found
 
 
@@ -49,9 +51,9 @@ def test_a_write_that_was_shown_was_done_though_it_is_replaced_in_the_end() -> N
 
 def test_a_write_that_arrived_and_is_nowhere_is_not_as_predicted() -> None:
     run = recording(trial(ALL), trial(REPLIES, kept=False), trial(REQUESTS), experiment="one-way")
-    [outcome] = [r for r in judge(OneWay(), run).findings.rules if r.rule == AS_PREDICTED]
+    [outcome] = [r for r in judge(OneWay(), run).findings.rules if r.rule == AS_PREDICTED.name]
     assert outcome.verdict is Verdict.FAIL
-    assert f"{DONE}: measured 0 %, predicted 100" in outcome.said
+    assert (len(outcome.breaches), done_percent(OneWay().conclude(run))) == (1, 0)
 
 
 def test_a_write_that_stands_beside_itself_fails() -> None:
@@ -63,7 +65,4 @@ def test_a_write_that_stands_beside_itself_fails() -> None:
 
 def test_what_became_of_writes_is_told_by_who_was_asked() -> None:
     [table] = concluded(trial(REPLIES)).tables
-    assert table.rows[2:4] == (
-        (REPLIES, "mute", "1", "1", "0", "0"),
-        (REPLIES, "others", "2", "0", "1", "1"),
-    )
+    assert rows(table)[2:4] == [(REPLIES, "mute", 1, 1, 0, 0), (REPLIES, "others", 2, 0, 1, 1)]

@@ -1,9 +1,10 @@
 """What is concluded where two nodes do not hear each other: did others bring them together?"""
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.experiments.catalogue.partial import EQUAL, MODES, RELAYED, Partial
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
-from tests.unit.chaos.experiments.findings import looked, rule
+from tests.unit.chaos.experiments.findings import looked, observed, rule
 from tests.unit.chaos.experiments.recordings import recording
 
 STRICT = MODES[0]
@@ -33,16 +34,15 @@ def concluded(*, equal: bool = True, asked: str = "n1") -> Findings:
 def test_replicas_that_others_bring_together_are_well() -> None:
     findings = concluded()
     assert rule(findings, RELAYED).verdict is Verdict.PASS
-    assert "equal 1.5 s after the last request" in findings.observed
-    assert "delivered 10 hints" in findings.observed
+    assert observed(findings, "equal_s", "hints_delivered_meanwhile") == [(1.5, 10)]
 
 
 def test_replicas_that_wait_for_the_cut_to_end_are_found_out() -> None:
     findings = concluded(equal=False)
     outcome = rule(findings, RELAYED)
     assert outcome.verdict is Verdict.FAIL
-    assert "strict 2/2" in outcome.said
-    assert "not in time" in findings.observed
+    late = [one.group for one in findings.measurements if one.measured is None]
+    assert late == ["strict 2/2"]
 
 
 def test_where_nothing_was_to_be_relayed_nothing_is_concluded() -> None:

@@ -7,11 +7,11 @@ from chaos.checkers.recordings.recording import Action
 from chaos.experiments.measurements.partitions import (
     by_coordinator,
     changes_a_minute,
-    stale_table,
-    until_known,
+    soon_known,
+    stale_by_side,
 )
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
-from tests.unit.chaos.experiments.findings import looked
+from tests.unit.chaos.experiments.findings import looked, measured, rows
 from tests.unit.chaos.experiments.recordings import Cut
 
 STRICT = ConsistencyMode(r=2, w=2, sloppy=False)
@@ -23,10 +23,10 @@ def test_what_a_node_answered_stands_beside_what_it_could() -> None:
     made.asks("B", Action.PUT, [13.0, 14.0])
     made.asks("B", Action.PUT, [11.0], answered=False)  # nobody knew of the cut then
     table = by_coordinator(made.trial(), "write")
-    assert table.columns == ("asked", "reaches", "strict 2/2")
-    assert table.rows[0] == ("n1", "n1", "0 / 0")
-    assert table.rows[1] == ("n2", "n2 n3 n4 n5", "100 / 100")
-    assert table.rows[2] == ("n3", "n2 n3 n4 n5", "")
+    assert [*table.records[0]] == ["asked", "reaches", "strict 2/2"]
+    assert rows(table)[0] == ("n1", "n1", (0, 0))
+    assert rows(table)[1] == ("n2", "n2 n3 n4 n5", (100, 100))
+    assert rows(table)[2] == ("n3", "n2 n3 n4 n5", (None, None))
 
 
 def test_stale_reads_are_counted_on_the_side_that_saw_them() -> None:
@@ -40,7 +40,7 @@ def test_stale_reads_are_counted_on_the_side_that_saw_them() -> None:
         "faults": (fault("cut", 10.0, 20.0, "n1->n3"),),
         "marks": marks(settled=12.0),
     }
-    assert stale_table([told.trial()]).rows == (("strict 2/2", "100.0 % of 1"),)
+    assert rows(stale_by_side([told.trial()]).tables[0]) == [("strict 2/2", (100, 1))]
 
 
 @pytest.mark.parametrize(("changed", "a_minute"), [(0.0, 0.0), (5.0, 10.0)])
@@ -69,4 +69,4 @@ def test_what_nobody_knew_of_is_not_measured() -> None:
     told = Told()
     told.head = {"faults": (fault("cut", 10.0, 20.0, "n1->n3"),)}
     assert changes_a_minute(told.trial()) is None
-    assert until_known(told.trial()).measured is None
+    assert [*measured(soon_known([told.trial()])).values()] == [None]

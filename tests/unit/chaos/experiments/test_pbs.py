@@ -6,7 +6,8 @@ from itertools import permutations
 import numpy as np
 import pytest
 
-from chaos.checkers.findings import Findings, RuleOutcome, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
@@ -22,6 +23,7 @@ from chaos.experiments.measurements.delays import Delays
 from chaos.experiments.trial.plan import NODES
 from chaos.workloads.timed_reads import lag_note
 from tests.unit.chaos.checkers.histories import fault
+from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording
 
 ONE = ConsistencyMode(r=1, w=1, sloppy=False)
@@ -150,10 +152,6 @@ def network() -> Network:
     return network
 
 
-def rule(found: Findings, name: str) -> RuleOutcome:
-    return next(outcome for outcome in found.rules if outcome.rule == name)
-
-
 def conclude(network: Network) -> Findings:
     return Pbs().conclude(network.recording())
 
@@ -162,7 +160,9 @@ def test_reads_that_the_delays_explain_are_as_predicted(network: Network) -> Non
     for number in range(5, 55):
         network.look(ONE, number)
     found = conclude(network)
-    assert rule(found, PREDICTED).verdict is Verdict.PASS, rule(found, PREDICTED).said
+    assert rule(found, PREDICTED, "delayed").verdict is Verdict.PASS, rule(
+        found, PREDICTED, "delayed"
+    )
     one = found.staleness[0]
     assert [point.after_ms for point in one.points] == [5, 10, 25, 50, 100, 150]
     assert one.points[0].measured < one.points[-1].measured
@@ -171,15 +171,18 @@ def test_reads_that_the_delays_explain_are_as_predicted(network: Network) -> Non
 def test_reads_that_are_staler_than_the_delays_explain_are_a_failure(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number, shown=False)
-    outcome = rule(conclude(network), PREDICTED)
+    outcome = rule(conclude(network), PREDICTED, "delayed")
     assert outcome.verdict is Verdict.FAIL
-    assert "0.0 % of 50 reads saw the write" in outcome.said
+    assert outcome.breaches
+    assert {(point.measured, point.reads) for point in conclude(network).staleness[0].points} == {
+        (0, 50)
+    }
 
 
 def test_reads_that_are_fresher_than_can_be_are_a_failure(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number, shown=True)
-    assert rule(conclude(network), PREDICTED).verdict is Verdict.FAIL
+    assert rule(conclude(network), PREDICTED, "delayed").verdict is Verdict.FAIL
 
 
 def test_few_reads_of_delays_that_vary_prove_nothing() -> None:
@@ -187,16 +190,16 @@ def test_few_reads_of_delays_that_vary_prove_nothing() -> None:
     network.trace()
     for number in range(5, 10):
         network.look(ONE, number)
-    assert rule(conclude(network), PREDICTED).verdict is Verdict.INVALID
+    assert rule(conclude(network), PREDICTED, "delayed").verdict is Verdict.INVALID
 
 
 def test_links_that_were_not_measured_predict_nothing() -> None:
     network = Network()
     for number in range(5, 55):
         network.look(ONE, number)
-    outcome = rule(conclude(network), PREDICTED)
+    outcome = rule(conclude(network), PREDICTED, "delayed")
     assert outcome.verdict is Verdict.INVALID
-    assert "20 links" in outcome.said
+    assert any("n1>n2" in reason for reason in outcome.unknown)
 
 
 def test_ways_there_are_what_a_round_takes_less_the_way_back(network: Network) -> None:

@@ -4,8 +4,9 @@ from collections.abc import Iterable
 
 import pytest
 
-from chaos.checkers.findings import Findings, RuleOutcome, Verdict
+from chaos.checkers.findings import Findings
 from chaos.checkers.linearizability.history_check import Unknown
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Operation
 from chaos.experiments.catalogue import quorum_is_not_atomic
 from chaos.experiments.catalogue.quorum_is_not_atomic import (
@@ -17,6 +18,7 @@ from chaos.experiments.catalogue.quorum_is_not_atomic import (
     QuorumIsNotAtomic,
 )
 from tests.unit.chaos.checkers.histories import Told, fault
+from tests.unit.chaos.experiments.findings import observed, rule
 from tests.unit.chaos.experiments.recordings import recording
 
 
@@ -28,10 +30,6 @@ def told() -> Told:
 
 def conclude(made_up: Told) -> Findings:
     return QuorumIsNotAtomic().conclude(recording(made_up.trial()))
-
-
-def rule(found: Findings, name: str) -> RuleOutcome:
-    return next(outcome for outcome in found.rules if outcome.rule == name)
 
 
 def explained(made_up: Told, key: str) -> None:
@@ -58,11 +56,11 @@ def test_a_read_that_goes_back_in_time_is_found_and_drawn() -> None:
     went_back(made_up, "k2")
     found = conclude(made_up)
     assert rule(found, FOUND).verdict is Verdict.PASS
-    assert rule(found, FOUND).said.startswith("1 of 2 keys")
+    assert (rule(found, FOUND).checked, rule(found, FOUND).numbers) == (2, {"not_linearizable": 1})
     [drawn] = found.lanes
     assert drawn.highlight == rule(found, FOUND).evidence == (5, 6, 7, 8)
-    assert "r1 asked n2, r2 asked n3" in drawn.said
-    assert "still under way until 3.100 s" in drawn.said
+    assert "r1 asked n2, r2 asked n3" in drawn.description
+    assert "still under way until 3.100 s" in drawn.description
 
 
 def test_histories_that_can_be_explained_show_nothing() -> None:
@@ -88,15 +86,15 @@ def test_reading_one_replica_may_miss_it() -> None:
     made_up.write("new", key="k2", by="w", at=(2.0, 2.1), after=old)
     made_up.read(old, key="k2", by="r1", at=(2.2, 2.3))
     found = conclude(made_up)
-    assert "With R=1, W=1, 1 of 1 read were stale" in found.observed
+    assert (1, 1, 1, 1) in observed(found, "r", "w", "stale", "reads")
 
 
 def test_reading_all_replicas_is_predicted_to_go_back_never() -> None:
     made_up = told()
     made_up.mode = ALL
     went_back(made_up, "k1")
-    figures = {figure.label: figure for figure in conclude(made_up).figures}
-    assert not figures[f"keys that are not linearizable, {ALL.name}"].holds
+    figures = {figure.group: figure for figure in conclude(made_up).measurements}
+    assert not figures[ALL.name].holds
 
 
 def test_the_clearest_proof_has_two_readers() -> None:

@@ -1,15 +1,16 @@
 """E6's conclusion: siblings may lose nothing, and the last write has to lose something."""
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.experiments.catalogue.siblings_or_clocks import (
-    KEPT,
     LOST,
     VARIANTS,
     SiblingsOrClocks,
     Variant,
 )
-from tests.unit.chaos.experiments.findings import rule
+from chaos.experiments.measurements.additions import NOTHING_LOST
+from tests.unit.chaos.experiments.findings import observed, rows, rule
 from tests.unit.chaos.experiments.recordings import recording
 from tests.unit.chaos.experiments.sets import Kept, Sets
 
@@ -54,24 +55,30 @@ def test_no_two_variants_share_a_set() -> None:
 
 def test_clocks_lose_and_siblings_keep() -> None:
     findings = concluded(torn())
-    assert rule(findings, KEPT).verdict is Verdict.PASS
+    assert rule(findings, NOTHING_LOST).verdict is Verdict.PASS
     assert rule(findings, LOST).verdict is Verdict.PASS
-    assert [figure.measured for figure in findings.figures] == [25.0, 25.0, 25.0, 25.0, 0.0, 0.0]
-    assert "Of 6 additions acknowledged with siblings 0 were lost" in findings.observed
+    assert [figure.measured for figure in findings.measurements] == [
+        25.0,
+        25.0,
+        25.0,
+        25.0,
+        0.0,
+        0.0,
+    ]
+    assert observed(findings, "added", "lost") == [(6, 0)]
 
 
 def test_an_addition_that_siblings_lose_is_the_stores_fault() -> None:
-    outcome = rule(concluded(torn(loses=Conflicts.SIBLINGS)), KEPT)
+    outcome = rule(concluded(torn(loses=Conflicts.SIBLINGS)), NOTHING_LOST)
     assert outcome.verdict is Verdict.FAIL
     assert len(outcome.breaches) == 2
-    assert "element 2, added by write " in outcome.said
     assert outcome.evidence
 
 
 def test_a_last_write_that_loses_nothing_refutes_the_hypothesis() -> None:
     outcome = rule(concluded(torn(without=LOCKED)), LOST)
     assert outcome.verdict is Verdict.FAIL
-    assert "last write wins, sloppy 2/2, with a perfect lock lost none of 3" in outcome.said
+    assert outcome.numbers[f"{LOCKED.quorum}, lost_percent"] == 0
 
 
 def test_where_one_side_added_nothing_during_the_cut_nothing_was_tried() -> None:
@@ -79,17 +86,17 @@ def test_where_one_side_added_nothing_during_the_cut_nothing_was_tried() -> None
     for variant in VARIANTS:
         sets.ends(kept(variant), sets.adds(kept(variant), "c1", 11, "1"))
     findings = concluded(sets)
-    assert rule(findings, KEPT).verdict is Verdict.INVALID
+    assert rule(findings, NOTHING_LOST).verdict is Verdict.INVALID
     assert rule(findings, LOST).verdict is Verdict.INVALID
-    assert "nothing was added on side B of the split" in rule(findings, KEPT).said
+    assert all(" B " in reason for reason in rule(findings, NOTHING_LOST).unknown)
 
 
 def test_the_table_counts_as_the_protocol_does() -> None:
     sets = torn()
     sets.refused(kept(RACED), "c5", 13)
     [table] = concluded(sets).tables
-    assert table.rows[0][1:] == ("5", "4", "1", "0", "1")
-    assert table.rows[-1][1:] == ("3", "3", "0", "0", "1")
+    assert rows(table)[0][1:] == (5, 4, 1, 0, 1)
+    assert rows(table)[-1][1:] == (3, 3, 0, 0, 1)
 
 
 def test_a_loss_by_the_split_is_drawn_with_the_write_that_hid_it():

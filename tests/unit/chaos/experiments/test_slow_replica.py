@@ -2,7 +2,8 @@
 
 from itertools import product
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Action, Placement
 from chaos.experiments.catalogue.slow_replica import (
     ALIVE,
@@ -13,7 +14,14 @@ from chaos.experiments.catalogue.slow_replica import (
     WAITS,
     SlowReplica,
 )
-from tests.unit.chaos.checkers.histories import PRIMARIES, Told, fault, marks, placed
+from tests.unit.chaos.checkers.histories import (
+    PRIMARIES,
+    Told,
+    fault,
+    is_unknown_for,
+    marks,
+    placed,
+)
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording
 
@@ -57,7 +65,7 @@ def concluded(
 def test_who_waits_for_all_waits_and_who_does_not_goes_on() -> None:
     findings = concluded()
     assert [outcome.verdict for outcome in findings.rules] == [Verdict.PASS] * 3
-    assert all(figure.holds for figure in findings.figures)
+    assert all(figure.holds for figure in findings.measurements)
 
 
 def test_an_answer_of_all_homes_before_the_slow_one_can_have_spoken_is_a_lie() -> None:
@@ -71,19 +79,19 @@ def test_a_store_that_waits_for_one_more_than_it_needs_is_found_out() -> None:
 
 
 def test_a_wait_much_longer_than_the_delay_is_not_as_predicted() -> None:
-    assert not all(figure.holds for figure in concluded(all_ms=900).figures)
+    assert not all(figure.holds for figure in concluded(all_ms=900).measurements)
 
 
 def test_what_slows_everybody_is_not_held_against_the_slow_home() -> None:
     findings = concluded(two_ms=141, usual_ms=140, all_ms=375)
     assert rule(findings, GOES_ON).verdict is Verdict.PASS
-    assert all(figure.holds for figure in findings.figures)
+    assert all(figure.holds for figure in findings.measurements)
 
 
 def test_a_machine_on_which_everybody_is_slow_proves_nothing() -> None:
     outcome = rule(concluded(two_ms=700, usual_ms=690, all_ms=900), GOES_ON)
     assert outcome.verdict is Verdict.INVALID
-    assert "too busy" in outcome.said
+    assert is_unknown_for(outcome, "690")
 
 
 def test_a_slow_node_that_is_taken_for_dead_is_found_out() -> None:
@@ -93,4 +101,4 @@ def test_a_slow_node_that_is_taken_for_dead_is_found_out() -> None:
 def test_hints_for_a_slow_node_are_found_out() -> None:
     outcome = rule(concluded(hints=20), ALIVE)
     assert outcome.verdict is Verdict.FAIL
-    assert "20 hints were stored" in outcome.said
+    assert outcome.numbers["hints_stored"] == 20

@@ -2,13 +2,14 @@
 
 import pytest
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.experiments.catalogue.index import named
 from chaos.experiments.catalogue.soak import RECOVERED, Soak, recovered
 from chaos.experiments.catalogue.soak_plan import ROUND_S
 from chaos.faults.links import CutKind
 from tests.unit.chaos.checkers.histories import Told, fault, marks
+from tests.unit.chaos.experiments.findings import observed, rows
 from tests.unit.chaos.experiments.recordings import recording
 
 
@@ -28,14 +29,14 @@ def trial(*, answered: int, refused: int, healed_s: float = 24.0) -> Trial:
 
 def test_a_cluster_that_answers_again_passes() -> None:
     outcome = recovered(trial(answered=98, refused=2))
-    assert (outcome.rule, outcome.verdict) == (RECOVERED, Verdict.PASS)
-    assert outcome.said.startswith("98.0 % of 100 requests were answered in the last 2 s")
+    assert (outcome.rule, outcome.verdict) == (RECOVERED.name, Verdict.PASS)
+    assert (outcome.checked, outcome.numbers["answered_percent"]) == (100, 98)
 
 
 def test_a_cluster_that_stays_silent_fails_and_says_who_asked() -> None:
     outcome = recovered(trial(answered=90, refused=10))
     assert outcome.verdict is Verdict.FAIL
-    assert outcome.said.startswith("10 of 100 requests were not answered: read #90")
+    assert (len(outcome.breaches), outcome.checked) == (10, 100)
     assert outcome.evidence[0] == 90
 
 
@@ -49,19 +50,15 @@ def test_nothing_asked_proves_nothing() -> None:
 
 def test_what_happened_is_said_with_its_numbers() -> None:
     findings = Soak().conclude(recording(trial(answered=98, refused=2)))
-    for figure in (
-        "2 faults (kill 1, cut 1)",
-        "98.0 % of 100",
-        "0.0 % of reads",
-        "2.0 s",
-    ):
-        assert figure in findings.observed
+    names = "kinds", "answered_percent", "requests", "stale_percent"
+    assert observed(findings, *names) == [({"kill": 1, "cut": 1}, 98, 100, 0)]
+    assert observed(findings, "equal_s") == [(2.0,)]
     broken, _, asked = findings.tables
-    assert broken.rows == (
-        ("made up", "10.0", "24.0", "kill", "kill of n1"),
-        ("made up", "12.0", "20.0", "cut", "cut of n1->n2"),
-    )
-    assert asked.rows == (("made up", "made up", "strict 2/2", "1", "100", "98.0"),)
+    assert rows(broken) == [
+        ("made up", 10, 24, "kill", "kill of n1"),
+        ("made up", 12, 20, "cut", "cut of n1->n2"),
+    ]
+    assert rows(asked) == [("made up", "made up", "strict 2/2", 1, 100, 98)]
 
 
 @pytest.mark.parametrize(

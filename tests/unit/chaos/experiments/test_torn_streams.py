@@ -6,7 +6,8 @@ from random import Random
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Operation, Outcome
 from chaos.experiments.catalogue.torn_streams import (
     AFTERWARDS,
@@ -23,7 +24,7 @@ from chaos.experiments.catalogue.torn_streams import (
 from chaos.faults.links import Link
 from chaos.workloads.clients.lab_client import NEVER_RETURNED
 from tests.unit.chaos.checkers.histories import FAIL, INFO, NODES, OK, Told, fault, marks
-from tests.unit.chaos.experiments.findings import looked, rule
+from tests.unit.chaos.experiments.findings import looked, rows, rule
 from tests.unit.chaos.experiments.recordings import recording
 
 
@@ -81,7 +82,7 @@ def test_requests_that_still_fail_afterwards_are_found_out() -> None:
 def test_a_peer_that_is_not_dialled_again_is_found_out() -> None:
     outcome = rule(concluded(peers=3.0), RECOVERS)
     assert outcome.verdict is Verdict.FAIL
-    assert "n2 was connected to 3 of 4 peers" in outcome.said
+    assert [one.node for one in outcome.breaches] == ["n2"]
 
 
 def test_files_that_stay_open_are_found_out() -> None:
@@ -89,7 +90,7 @@ def test_files_that_stay_open_are_found_out() -> None:
 
 
 def test_where_the_system_does_not_tell_of_files_there_is_no_rule_about_them() -> None:
-    assert CLOSED not in {outcome.rule for outcome in concluded(files=None).rules}
+    assert CLOSED.name not in {outcome.rule for outcome in concluded(files=None).rules}
 
 
 def test_each_turn_concerns_half_of_the_links_and_kinds_are_evenly_many() -> None:
@@ -127,4 +128,4 @@ def test_errors_are_of_one_kind_whatever_node_and_number_they_name(
 
 def test_failed_writes_are_told_apart_from_unknown_ones() -> None:
     [table] = concluded().tables
-    assert table.rows == (("the connection ended", "none", "0", "0", "1"),)
+    assert rows(table) == [("the connection ended", "none", 0, 0, 1)]

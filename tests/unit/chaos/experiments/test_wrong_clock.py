@@ -1,9 +1,9 @@
 """E9's conclusion: of two writes the later should win, and siblings should not care."""
 
-from chaos.checkers.findings import Findings, Verdict
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
 from chaos.experiments.catalogue.wrong_clock import (
     FAR,
-    KEPT,
     LAST,
     NEAR,
     ORDERED,
@@ -13,8 +13,9 @@ from chaos.experiments.catalogue.wrong_clock import (
     TRUSTED,
     WrongClock,
 )
+from chaos.experiments.measurements.additions import NOTHING_LOST
 from tests.unit.chaos.checkers.histories import fault, marks, sample
-from tests.unit.chaos.experiments.findings import looked, rule
+from tests.unit.chaos.experiments.findings import looked, observed, rule
 from tests.unit.chaos.experiments.recordings import recording
 from tests.unit.chaos.experiments.sets import Client, Kept, Sets
 
@@ -59,7 +60,7 @@ def concluded(sets: Sets) -> Findings:
 
 
 def as_predicted(sets: Sets) -> dict[str, bool]:
-    return {figure.label.partition(": ")[2]: figure.holds for figure in concluded(sets).figures}
+    return {figure.group: figure.holds for figure in concluded(sets).measurements}
 
 
 def test_the_slow_node_loses_what_it_did_not_see_and_wins_over_what_it_saw() -> None:
@@ -71,9 +72,8 @@ def test_the_slow_node_loses_what_it_did_not_see_and_wins_over_what_it_saw() -> 
     findings = concluded(sets)
     assert all(outcome.verdict is Verdict.PASS for outcome in findings.rules)
     assert all(as_predicted(sets).values())
-    assert "0 of 1 across the split, through n1 (slow)" in findings.observed
-    assert "1 of 1 connected, through n1 (slow)" in findings.observed
-    assert "all 3 acknowledged additions" in findings.observed
+    assert observed(findings, "stayed", "keys")[:2] == [(1, 1), (0, 1)]
+    assert observed(findings, "lost", "added") == [(0, 3)]
 
 
 def test_a_clock_that_makes_no_difference_is_not_as_predicted() -> None:
@@ -94,7 +94,7 @@ def test_a_write_that_loses_against_what_its_node_had_seen_is_the_stores_fault()
     connected(sets, last_stays=False)
     outcome = rule(concluded(sets), ORDERED)
     assert outcome.verdict is Verdict.FAIL
-    assert "lost to the earlier write" in outcome.said
+    assert len(outcome.evidence) == 2
 
 
 def test_nothing_replaced_through_the_slow_node_proves_nothing() -> None:
@@ -103,10 +103,10 @@ def test_nothing_replaced_through_the_slow_node_proves_nothing() -> None:
 
 def test_an_addition_that_siblings_lose_is_the_stores_fault() -> None:
     sets = told()
-    assert rule(concluded(sets), KEPT).verdict is Verdict.PASS
+    assert rule(concluded(sets), NOTHING_LOST).verdict is Verdict.PASS
     sets.states.clear()
     sets.ends(SET, sets.operations[-1])
-    assert rule(concluded(sets), KEPT).verdict is Verdict.FAIL
+    assert rule(concluded(sets), NOTHING_LOST).verdict is Verdict.FAIL
 
 
 def test_a_node_that_is_suspected_for_its_clock_is_named() -> None:
@@ -114,7 +114,7 @@ def test_a_node_that_is_suspected_for_its_clock_is_named() -> None:
     sets.samples = (*WELL, looked(6.0, n4={"up": 4.0}))
     outcome = rule(concluded(sets), TRUSTED)
     assert outcome.verdict is Verdict.FAIL
-    assert "n4 saw only 4 of 5 nodes as up at 6.0 s" in outcome.said
+    assert [one.node for one in outcome.breaches] == ["n4"]
 
 
 def test_who_is_missed_while_it_restarts_or_is_cut_off_is_missed_rightly() -> None:
@@ -129,7 +129,7 @@ def test_a_later_write_that_lost_is_drawn() -> None:
     sets = told()
     turns(sets, FAR, SLOW, key="k1", last_stays=False)
     [lanes] = concluded(sets).lanes
-    assert "slow wrote #11 through n1 on side A, 2.0 s later" in lanes.said
+    assert "slow wrote #11 through n1 on side A, 2.0 s later" in lanes.description
     assert set(lanes.highlight) < set(lanes.operations)
 
 
@@ -139,4 +139,4 @@ def test_writes_that_overlap_say_nothing_of_clocks() -> None:
     one, other = sets.read(of, FAR, 12.0), sets.read(of, SLOW, 12.0)
     first = sets.write(of, FAR, 12.02, "1", after=one)
     sets.ends(of, first, sets.write(of, SLOW, 12.025, "2", after=other))
-    assert "0 of 0 across the split, through n1 (slow)" in concluded(sets).observed
+    assert observed(concluded(sets), "stayed", "keys")[1] == (0, 0)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from chaos.checkers.history.judging import Rule
+from chaos.checkers.history.judging import HistoryRule
 from chaos.cli import main
 
 OPERATIONS = [
@@ -52,12 +52,12 @@ def test_what_the_store_promises_decides(file: Path, level: str, status: int, ve
 def test_every_rule_is_shown_whatever_is_expected(file: Path) -> None:
     shown = re.findall(r"^([✔✘?]) (.*)$", check(file).output, re.M)[1:]
     assert shown == [
-        ("✔", Rule.WRITTEN),
-        ("✔", Rule.KEPT),
-        ("?", Rule.OWN),
-        ("✔", Rule.ONWARD),
-        ("✘", Rule.FRESH),
-        ("✘", Rule.ORDERED),
+        ("✔", HistoryRule.WRITTEN),
+        ("✔", HistoryRule.KEPT),
+        ("?", HistoryRule.OWN),
+        ("✔", HistoryRule.ONWARD),
+        ("✘", HistoryRule.FRESH),
+        ("✘", HistoryRule.ORDERED),
     ]
 
 

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from chaos.checkers.findings import RuleOutcome, Verdict
 from chaos.checkers.history import orders
-from chaos.checkers.history.judging import LEVELS, Judged, Rule, decide, judge
+from chaos.checkers.history.judging import LEVELS, HistoryRule, Judged, decide, judge
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.linearizability import history_check
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 
 PASS, FAIL, OPEN = Verdict.PASS, Verdict.FAIL, Verdict.INVALID
 
@@ -24,7 +24,7 @@ def judged(*lines: Line) -> Judged:
     return judge(read_history("\n".join(map(json.dumps, lines)).encode()))
 
 
-def outcome(rule: Rule, *lines: Line) -> RuleOutcome:
+def outcome(rule: HistoryRule, *lines: Line) -> RuleOutcome:
     return next(one for one in judged(*lines).rules if one.rule == rule)
 
 
@@ -50,67 +50,67 @@ def shows(value: object, start: float = 5, **more: object) -> Line:
 def test_a_value_that_cannot_have_been_there_is_found(
     write: Line, evidence: tuple[int, ...]
 ) -> None:
-    found = outcome(Rule.WRITTEN, write, shows("x"))
+    found = outcome(HistoryRule.WRITTEN, write, shows("x"))
     assert found.verdict is FAIL
     assert found.evidence == evidence
-    assert "line 2 shows 'x'" in found.said
+    assert "line 2 shows 'x'" in found.breaches[0].description
 
 
 def test_a_write_that_failed_may_have_been_made_again() -> None:
     failed, again = OLD | {"result": "fail"}, NEW | {"value": "old"}
-    assert outcome(Rule.WRITTEN, failed, again, shows("old")).verdict is PASS
+    assert outcome(HistoryRule.WRITTEN, failed, again, shows("old")).verdict is PASS
 
 
 # No acknowledged write is lost
 
 
 def test_what_the_last_read_of_a_key_misses_is_lost() -> None:
-    found = outcome(Rule.KEPT, OLD, NEW, shows("old"))
+    found = outcome(HistoryRule.KEPT, OLD, NEW, shows("old"))
     assert found.verdict is FAIL
     assert found.evidence == (2, 3)
-    assert "'new' (line 2)" in found.said
-    assert outcome(Rule.KEPT, OLD, NEW, shows("old"), shows("new", 7)).verdict is PASS
+    assert "'new' (line 2)" in found.breaches[0].description
+    assert outcome(HistoryRule.KEPT, OLD, NEW, shows("old"), shows("new", 7)).verdict is PASS
 
 
 def test_a_deletion_may_be_lost_as_well() -> None:
     gone = line("a", "delete", 2, 3)
-    assert outcome(Rule.KEPT, OLD, gone, shows("old")).verdict is FAIL
-    assert outcome(Rule.KEPT, OLD, gone, shows(None)).verdict is PASS
+    assert outcome(HistoryRule.KEPT, OLD, gone, shows("old")).verdict is FAIL
+    assert outcome(HistoryRule.KEPT, OLD, gone, shows(None)).verdict is PASS
 
 
 def test_what_may_have_been_on_its_way_is_not_called_lost() -> None:
-    assert outcome(Rule.KEPT, OLD, NEW, shows("old", 3.9)).verdict is OPEN
+    assert outcome(HistoryRule.KEPT, OLD, NEW, shows("old", 3.9)).verdict is OPEN
     goes_on = line("c", "write", 4, 4.5, value="newer")
-    assert outcome(Rule.KEPT, OLD, NEW, goes_on, shows("old", 5)).verdict is OPEN
+    assert outcome(HistoryRule.KEPT, OLD, NEW, goes_on, shows("old", 5)).verdict is OPEN
 
 
 def test_a_write_at_the_same_time_may_have_won() -> None:
     other = line("c", "write", 2.5, 3.5, value="other")
     for value in ("new", "other"):
-        assert outcome(Rule.KEPT, OLD, NEW, other, shows(value)).verdict is PASS
+        assert outcome(HistoryRule.KEPT, OLD, NEW, other, shows(value)).verdict is PASS
 
 
 # Reads and their clients
 
 
 def test_stale_reads_are_counted_and_measured() -> None:
-    found = outcome(Rule.FRESH, OLD, NEW, shows("old"), shows("new", 7))
+    found = outcome(HistoryRule.FRESH, OLD, NEW, shows("old"), shows("new", 7))
     assert found.verdict is FAIL
-    assert found.said.startswith("1 of 2 reads ")
-    assert "by up to 1 write and 2.000 s" in found.said
+    assert (len(found.breaches), found.checked) == (1, 2)
+    assert found.numbers == {"most_writes_missed": 1, "oldest_s": 2.0}
 
 
 def test_a_client_that_misses_its_own_write_is_found() -> None:
     own = shows("old") | {"client": "a"}
-    assert outcome(Rule.OWN, OLD, NEW, own).evidence == (2, 3)
-    assert outcome(Rule.OWN, OLD, NEW, shows("old")).verdict is OPEN
+    assert outcome(HistoryRule.OWN, OLD, NEW, own).evidence == (2, 3)
+    assert outcome(HistoryRule.OWN, OLD, NEW, shows("old")).verdict is OPEN
 
 
 def test_a_client_that_reads_backwards_is_found() -> None:
-    found = outcome(Rule.ONWARD, OLD, NEW, shows("new"), shows("old", 7))
+    found = outcome(HistoryRule.ONWARD, OLD, NEW, shows("new"), shows("old", 7))
     assert found.verdict is FAIL
     assert found.evidence == (2, 4)
-    assert outcome(Rule.ONWARD, OLD, NEW, shows("old"), shows("new", 7)).verdict is PASS
+    assert outcome(HistoryRule.ONWARD, OLD, NEW, shows("old"), shows("new", 7)).verdict is PASS
 
 
 # Linearizable
@@ -118,10 +118,10 @@ def test_a_client_that_reads_backwards_is_found() -> None:
 
 def test_the_proof_that_a_key_is_not_linearizable_names_its_lines() -> None:
     early = line("c", "read", 2.1, 2.4, value="new")
-    found = outcome(Rule.ORDERED, OLD, NEW, early, shows("old", 2.5), shows("new", 7))
+    found = outcome(HistoryRule.ORDERED, OLD, NEW, early, shows("old", 2.5), shows("new", 7))
     assert found.verdict is FAIL
     assert found.evidence == (1, 2, 3, 4)
-    assert "(line 1, line 2, line 3, line 4)" in found.said
+    assert "(line 1, line 2, line 3, line 4)" in found.breaches[0].description
 
 
 def test_a_search_that_is_given_up_decides_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -138,10 +138,10 @@ def test_after_long_searches_only_known_suspects_are_looked_at(
     fine = [
         one | {"key": "fine", "client": f"{one['client']}2"} for one in (OLD, NEW, shows("new"))
     ]
-    assert outcome(Rule.ORDERED, *fine).verdict is OPEN
-    found = outcome(Rule.ORDERED, *fine, OLD, NEW, shows("old"))
+    assert outcome(HistoryRule.ORDERED, *fine).verdict is OPEN
+    found = outcome(HistoryRule.ORDERED, *fine, OLD, NEW, shows("old"))
     assert found.verdict is FAIL
-    assert found.said.startswith("1 of 2 keys")
+    assert (len(found.breaches), found.checked) == (1, 2)
 
 
 @pytest.mark.parametrize(
@@ -182,12 +182,12 @@ def test_reads_of_values_that_were_written_again_prove_only_what_they_can() -> N
     again = line("c", "write", 3.1, 3.5, value="old")
     found = judged(OLD, NEW, again, shows("old"))
     assert {one.rule: one.verdict for one in found.rules} == {
-        Rule.WRITTEN: PASS,
-        Rule.KEPT: OPEN,
-        Rule.OWN: OPEN,
-        Rule.ONWARD: OPEN,
-        Rule.FRESH: OPEN,
-        Rule.ORDERED: PASS,
+        HistoryRule.WRITTEN: PASS,
+        HistoryRule.KEPT: OPEN,
+        HistoryRule.OWN: OPEN,
+        HistoryRule.ONWARD: OPEN,
+        HistoryRule.FRESH: OPEN,
+        HistoryRule.ORDERED: PASS,
     }
     assert found.remark.startswith("1 read ")
     assert judged(OLD, NEW, shows("new")).remark == ""
@@ -202,9 +202,9 @@ def siblings(*values: str, start: float = 5) -> Line:
 
 def test_siblings_stay_until_a_write_that_saw_them() -> None:
     one, other = OLD | {"saw": []}, NEW | {"saw": []}
-    assert outcome(Rule.KEPT, one, other, siblings("old", "new")).verdict is PASS
-    assert outcome(Rule.KEPT, one, other, siblings("new")).evidence == (1, 3)
-    assert outcome(Rule.KEPT, one, other | {"saw": ["old"]}, siblings("new")).verdict is PASS
+    assert outcome(HistoryRule.KEPT, one, other, siblings("old", "new")).verdict is PASS
+    assert outcome(HistoryRule.KEPT, one, other, siblings("new")).evidence == (1, 3)
+    assert outcome(HistoryRule.KEPT, one, other | {"saw": ["old"]}, siblings("new")).verdict is PASS
 
 
 def test_without_what_writes_saw_nothing_is_said_of_siblings() -> None:

@@ -2,10 +2,10 @@
 
 import pytest
 
-from chaos.checkers.findings import Verdict
 from chaos.checkers.history.instants import instant
 from chaos.checkers.history.judging import decide, judge
 from chaos.checkers.history.reading import read_history
+from chaos.checkers.outcomes import Verdict
 from chaos.errors import RecordingError
 
 EQUAL = [

@@ -5,9 +5,9 @@ import json
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.checkers.findings import Verdict
-from chaos.checkers.history.judging import LEVELS, Rule, judge
+from chaos.checkers.history.judging import LEVELS, HistoryRule, judge
 from chaos.checkers.history.reading import read_history
+from chaos.checkers.outcomes import Verdict
 from tests.unit.chaos.history.stores import Lagging, Line, Register, Siblings, Step, log, steps
 
 
@@ -23,7 +23,7 @@ def test_a_register_keeps_every_rule(plan: list[Step], digits: int) -> None:
 
 @given(steps(values=3), st.sampled_from([0, 1, 3, 15]))
 def test_a_store_with_siblings_keeps_all_but_the_order(plan: list[Step], digits: int) -> None:
-    assert broken(log(plan, Siblings(), digits)) <= {Rule.ORDERED}
+    assert broken(log(plan, Siblings(), digits)) <= {HistoryRule.ORDERED}
 
 
 @given(steps(values=3))
@@ -53,7 +53,9 @@ def test_one_stale_read_is_found_among_good_ones(plan: list[Step], is_last: bool
     lines.append(said("b", "read", at_s + 4, value="old"))
     if not is_last:
         lines.append(said("b", "read", 1000, value=store.held["k"]))
-    assert broken(lines) == {Rule.FRESH, Rule.ORDERED} | ({Rule.KEPT} if is_last else set())
+    assert broken(lines) == {HistoryRule.FRESH, HistoryRule.ORDERED} | (
+        {HistoryRule.KEPT} if is_last else set()
+    )
 
 
 @given(steps())
@@ -62,10 +64,10 @@ def test_one_dropped_sibling_is_found(plan: list[Step]) -> None:
     lines.append(said("a", "write", 1000, value="one", saw=[]))
     lines.append(said("b", "write", 1000, value="other", saw=[]))
     lines.append(said("c", "read", 1002, values=["other"]))
-    assert broken(lines) >= {Rule.KEPT, Rule.FRESH}
+    assert broken(lines) >= {HistoryRule.KEPT, HistoryRule.FRESH}
 
 
 @given(steps())
 def test_a_value_from_nowhere_is_found(plan: list[Step]) -> None:
     lines = [*log(plan, Register()), said("a", "read", 1000, value="ghost")]
-    assert broken(lines) == {Rule.WRITTEN, Rule.ORDERED}
+    assert broken(lines) == {HistoryRule.WRITTEN, HistoryRule.ORDERED}

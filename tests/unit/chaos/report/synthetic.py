@@ -10,12 +10,12 @@ from chaos.checkers.findings import (
     Judgement,
     Lanes,
     Measurement,
-    RuleOutcome,
     StalenessCurve,
     StalenessPoint,
     Table,
-    Verdict,
+    observe,
 )
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
@@ -213,26 +213,29 @@ def judgement_of(recording: Recording, verdict: Verdict = Verdict.PASS) -> Judge
 def _findings(trials: Sequence[str], verdict: Verdict) -> Findings:
     rng = random.Random(3)
     return Findings(
-        observed="strict 2/2 answered 40.6 % on side A and 60.8 % on side B, sloppy 2/2 all;"
-        " 0 of 2,911 acknowledged writes were lost, and replicas were alike after 2.2 s.",
+        observations=(
+            observe(
+                "strict 2/2 answered 40.6 % on side A and 60.8 % on side B, sloppy 2/2 all;"
+                " 0 of 2,911 acknowledged writes were lost, and replicas were alike after 2.2 s."
+            ),
+        ),
         rules=tuple(rule for trial in trials for rule in _rules(trial, verdict)),
-        figures=(
-            Measurement(label="replicas alike after", measured=2.2, unit="s", predicted=None),
+        measurements=(
+            Measurement(name="replicas_alike_after_s", measured=2.2, predicted=None),
             Measurement(
-                label="p99 before the nodes knew",
+                name="p99_before_the_nodes_knew_ms",
                 measured=1012.0,
-                unit="ms",
                 predicted=1000.0,
                 tolerance=50.0,
             ),
             Measurement(
-                label="reconnects a second",
+                name="reconnects_a_second",
                 measured=31.0,
                 predicted=20.0,
                 tolerance=5.0,
                 trial=trials[-1],
             ),
-            Measurement(label="stored hints", measured=412, trial=trials[0]),
+            Measurement(name="stored_hints", measured=412, trial=trials[0]),
         ),
         availability=tuple(
             Availability(
@@ -261,9 +264,8 @@ def _findings(trials: Sequence[str], verdict: Verdict) -> Findings:
         tables=(
             Table(
                 title="Where the time went",
-                said="Cutting and mending are quick beside what follows.",
-                columns=("what", "ms"),
-                rows=(("cut", "14.2"), ("mend", "9.1")),
+                description="Cutting and mending are quick beside what follows.",
+                records=({"what": "cut", "took_ms": 14.2}, {"what": "mend", "took_ms": 9.1}),
             ),
         ),
     )
@@ -274,7 +276,7 @@ def _rules(trial: str, verdict: Verdict) -> list[RuleOutcome]:
         RuleOutcome(
             rule="no acknowledged write is lost",
             verdict=Verdict.FAIL if verdict is Verdict.FAIL else Verdict.PASS,
-            said="All 2,911 acknowledged writes are there, or were replaced knowingly."
+            remark="All 2,911 acknowledged writes are there, or were replaced knowingly."
             if verdict is not Verdict.FAIL
             else "3 of 2,911 acknowledged writes are nowhere: #1507 by ca2 on k17, and 2 more.",
             trial=trial,
@@ -283,13 +285,13 @@ def _rules(trial: str, verdict: Verdict) -> list[RuleOutcome]:
         RuleOutcome(
             rule="replicas converge once the load has stopped",
             verdict=Verdict.PASS,
-            said="All 1,000 objects were alike 2.2 s after the healing; 60 s were allowed.",
+            remark="All 1,000 objects were alike 2.2 s after the healing; 60 s were allowed.",
             trial=trial,
         ),
         RuleOutcome(
             rule="every fault did something",
             verdict=Verdict.INVALID if verdict is Verdict.INVALID else Verdict.PASS,
-            said="The cut changed nothing that could be seen."
+            remark="The cut changed nothing that could be seen."
             if verdict is Verdict.INVALID
             else "The cut took 3 of 5 nodes out of sight on side A.",
             trial=trial,
@@ -317,8 +319,8 @@ def _lanes(trial: str) -> Lanes:
     return Lanes(
         trial=trial,
         title="A read shows what an earlier read knew to be replaced",
-        said="Read from left to right: #1507 shows a new value, and #1512, begun after that was"
-        " over, shows the old one. No order of single steps explains both.",
+        description="Read from left to right: #1507 shows a new value, and #1512, begun after that"
+        " was over, shows the old one. No order of single steps explains both.",
         operations=chosen,
         highlight=(1507, 1512),
     )

@@ -193,7 +193,7 @@ def test_no_words_on_the_cap_map_cover_each_other(percent: float) -> None:
 
 
 def test_labels_in_lanes_do_not_cover_each_other() -> None:
-    shown = Lanes(trial="refuse", title="", said="", operations=tuple(range(300, 330)))
+    shown = Lanes(trial="refuse", title="", description="", operations=tuple(range(300, 330)))
     chart = lanes(TRIAL, shown, 1)
     assert chart is not None
     found = boxes(chart, [label_of(one) for one in TRIAL.operations[300:330]])
@@ -202,13 +202,16 @@ def test_labels_in_lanes_do_not_cover_each_other() -> None:
 
 
 def test_lanes_of_operations_that_are_not_there_are_no_picture() -> None:
-    assert lanes(TRIAL, Lanes(trial="refuse", title="", said="", operations=(10**6,)), 1) is None
+    assert (
+        lanes(TRIAL, Lanes(trial="refuse", title="", description="", operations=(10**6,)), 1)
+        is None
+    )
 
 
 def test_lanes_of_one_moment_are_drawn() -> None:
     one = msgspec.structs.replace(TRIAL.operations[0], invoked_s=1.0, returned_s=1.0)
     trial = msgspec.structs.replace(TRIAL, operations=(one,))
-    assert lanes(trial, Lanes(trial="t", title="", said="", operations=(0,)), 1) is not None
+    assert lanes(trial, Lanes(trial="t", title="", description="", operations=(0,)), 1) is not None
 
 
 def test_shares_that_are_off_are_framed_and_counted() -> None:

@@ -2,11 +2,11 @@
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Findings, RuleOutcome, Verdict, verdict_on
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_on
 from chaos.checkers.recordings.recording import HeldValue
 from chaos.checkers.rules import convergence, integrity, lost_writes, quorum_intersection
 from chaos.checkers.rules.standard import standard
-from chaos.checkers.support.messages import Breach, ruled
 from chaos.report.counterexample import counterexamples
 from chaos.report.gallery import Gallery
 from chaos.report.page import page_of
@@ -79,7 +79,7 @@ def test_a_fault_that_is_in_force_is_not_told_as_ended_with_others():
 def test_a_breach_that_no_request_shows_is_told_at_the_time_when_it_was_found():
     def found_in_the_move(trial):
         breach = Breach("a copy is gone", place=("b", "k62"), node="n3", at_s=5.0)
-        return ruled("copies stay", trial, kept="", breaches=[breach])
+        return Rule("copies stay").judge(trial, breaches=[breach])
 
     [one] = counterexamples(*judged(stale_read(), found_in_the_move))
     assert "request" not in one.facts
@@ -98,8 +98,8 @@ def test_a_damaged_value_comes_before_the_loss_that_it_looks_like_and_names_its_
     recording, judgement = judged(told)
     findings = Findings(rules=standard(recording.trials[0]))
     first, *others = counterexamples(recording, replace(judgement, findings=findings))
-    assert first.rule == integrity.RULE
-    assert lost_writes.RULE in {one.rule for one in others}
+    assert first.rule == integrity.RULE.name
+    assert lost_writes.RULE.name in {one.rule for one in others}
     assert "In force: kill of n2" in first.facts["the cluster at the earlier write"]
 
 
@@ -118,7 +118,7 @@ def test_page_and_terminal_name_the_rule_in_the_banner_and_show_the_case():
     page = page_of(recording, judgement, Gallery(of_run=(), by_trial={}))
     [line] = [line for line in page.splitlines() if 'class="verdict' in line]
     assert "strict quorums" in line
-    assert lost_writes.RULE not in line
+    assert lost_writes.RULE.name not in line
     assert "b/k62" in page
     lines = printed(recording, judgement)
     assert "strict quorums" in lines[1]
@@ -127,9 +127,9 @@ def test_page_and_terminal_name_the_rule_in_the_banner_and_show_the_case():
 
 def test_the_banner_leaves_out_a_failure_that_a_spoiled_trial_explains():
     rules = (
-        RuleOutcome(rule="sent", verdict=Verdict.INVALID, said="", trial="t"),
-        RuleOutcome(rule="quick", verdict=Verdict.FAIL, said="", trial="t"),
-        RuleOutcome(rule="kept", verdict=Verdict.FAIL, said="", trial="t", is_safety=True),
+        RuleOutcome(rule="sent", verdict=Verdict.INVALID, remark="", trial="t"),
+        RuleOutcome(rule="quick", verdict=Verdict.FAIL, remark="", trial="t"),
+        RuleOutcome(rule="kept", verdict=Verdict.FAIL, remark="", trial="t", is_safety=True),
     )
     assert banner(Verdict.FAIL, rules) == "Broken: “kept”."
     assert "“sent”" in banner(Verdict.INVALID, rules[:2])

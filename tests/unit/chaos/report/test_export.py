@@ -1,18 +1,13 @@
 """The judgement for programs: JSON that comes back whole, and JUnit that is never too green."""
 
+import json
 from xml.etree import ElementTree
 
 import msgspec
 import pytest
 
-from chaos.checkers.findings import (
-    Availability,
-    Findings,
-    Judgement,
-    Measurement,
-    RuleOutcome,
-    Verdict,
-)
+from chaos.checkers.findings import Availability, Findings, Judgement, Measurement, observe
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict
 from chaos.report.export import junit_of, summary_of
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 
@@ -21,9 +16,9 @@ RECORDING, _ = recording_of(rate=5)
 
 def judged(verdict: Verdict, *rules: RuleOutcome, measured: float = 41.0) -> Judgement:
     figures = (
-        Measurement(label="answered", measured=measured, predicted=40.0, tolerance=3.0, unit="%"),
-        Measurement(label="only measured", measured=1.0),
-        Measurement(label="held to nothing", measured=1.0, predicted=9.0),
+        Measurement(name="answered_percent", measured=measured, predicted=40.0, tolerance=3.0),
+        Measurement(name="only_measured", measured=1.0),
+        Measurement(name="held_to_nothing", measured=1.0, predicted=9.0),
     )
     shares = (
         Availability(
@@ -39,7 +34,12 @@ def judged(verdict: Verdict, *rules: RuleOutcome, measured: float = 41.0) -> Jud
             requests=200,
         ),
     )
-    findings = Findings(observed="So it was.", rules=rules, figures=figures, availability=shares)
+    findings = Findings(
+        observations=(observe("So it was."),),
+        rules=rules,
+        measurements=figures,
+        availability=shares,
+    )
     return msgspec.structs.replace(judgement_of(RECORDING, verdict), findings=findings)
 
 
@@ -57,7 +57,7 @@ def counts(suite: ElementTree.Element) -> tuple[int, ...]:
 
 
 def test_a_case_for_the_verdict_each_rule_and_each_number_held_to_a_prediction() -> None:
-    suite = suite_of(judged(Verdict.PASS, RuleOutcome(rule="r", verdict=Verdict.PASS, said="s")))
+    suite = suite_of(judged(Verdict.PASS, RuleOutcome(rule="r", verdict=Verdict.PASS, remark="s")))
     assert counts(suite) == (4, 0, 0, 0)
     assert [case.attrib["name"] for case in suite.findall("testcase")] == [
         "verdict",
@@ -68,7 +68,7 @@ def test_a_case_for_the_verdict_each_rule_and_each_number_held_to_a_prediction()
 
 
 def test_a_broken_rule_and_a_number_that_is_off_are_failures_that_say_why() -> None:
-    broken = RuleOutcome(rule="kept", verdict=Verdict.FAIL, said="#7 is gone.", trial="drop")
+    broken = RuleOutcome(rule="kept", verdict=Verdict.FAIL, remark="#7 is gone.", trial="drop")
     suite = suite_of(judged(Verdict.FAIL, broken, measured=50.0))
     assert counts(suite) == (4, 4, 0, 0)
     case = suite.find("testcase[@name='kept']")
@@ -84,17 +84,35 @@ def test_an_invalid_run_is_an_error_and_its_numbers_prove_nothing() -> None:
 
 @pytest.mark.parametrize("verdict", list(Verdict))
 def test_a_run_without_any_finding_is_as_green_as_its_verdict(verdict: Verdict) -> None:
-    judgement = msgspec.structs.replace(judged(verdict), findings=Findings(observed=""))
+    judgement = msgspec.structs.replace(judged(verdict), findings=Findings())
     green = counts(suite_of(judgement))[1:3] == (0, 0)
     assert green == (verdict is Verdict.PASS)
 
 
 def test_what_xml_cannot_hold_does_not_break_the_file() -> None:
     said = "\x00\x1b[31m\ud800<&>\"'"
-    suite = suite_of(judged(Verdict.FAIL, RuleOutcome(rule=said, verdict=Verdict.FAIL, said=said)))
+    suite = suite_of(
+        judged(Verdict.FAIL, RuleOutcome(rule=said, verdict=Verdict.FAIL, remark=said))
+    )
     assert counts(suite)[0] == 4
 
 
 def test_the_summary_is_the_judgement() -> None:
     judgement = judgement_of(RECORDING)
-    assert msgspec.json.decode(summary_of(judgement), type=Judgement) == judgement
+    decoded = msgspec.json.decode(summary_of(judgement), type=Judgement)
+    assert json.loads(msgspec.json.encode(decoded)) == json.loads(msgspec.json.encode(judgement))
+
+
+def test_the_summary_has_the_words_and_names_that_programs_read():
+    broken = Rule("kept", "write").judge(None, 2, breaches=[Breach("#7 is gone")])
+    judgement = judgement_of(RECORDING)
+    findings = msgspec.structs.replace(judgement.findings, rules=(broken,))
+    found = json.loads(summary_of(msgspec.structs.replace(judgement, findings=findings)))[
+        "findings"
+    ]
+    [rule], figure, [table] = found["rules"], found["figures"][0], found["tables"]
+    assert rule.keys() >= {"rule", "verdict", "said", "take", "evidence", "is_safety"}
+    assert (rule["checked"], rule["breached"], rule["breaches"]) == (2, 1, [{"said": "#7 is gone"}])
+    assert (figure["label"], figure["unit"], figure["take"]) == ("replicas alike after", "s", "")
+    assert (table["columns"], table["rows"][0]) == (["what", "took, ms"], ["cut", "14.2"])
+    assert all([found["observed"], table["said"], found["lanes"][0]["said"]])

@@ -8,7 +8,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Findings, Judgement, RuleOutcome, Verdict
+from chaos.checkers.findings import Findings, Judgement, observe
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Operation, Recording, Trial, TrialHead
 from chaos.errors import RecordingError
 from chaos.report.build import build
@@ -45,7 +46,9 @@ def page_alone(
 
 def nothing_found(recording: Recording, verdict: Verdict) -> Judgement:
     judgement = judgement_of(recording, verdict)
-    return msgspec.structs.replace(judgement, findings=Findings(observed="The lab broke down."))
+    return msgspec.structs.replace(
+        judgement, findings=Findings(observations=(observe("The lab broke down."),))
+    )
 
 
 def without_pictures(recording: Recording) -> Recording:
@@ -162,11 +165,11 @@ def test_texts_in_pictures_are_texts_and_parts_have_words_for_the_pointer(page: 
 def test_what_broke_comes_first_and_a_rule_of_many_trials_comes_once() -> None:
     recording = without_pictures(recording_of(("refuse", "drop"), rate=5)[0])
     outcomes = (
-        RuleOutcome(rule="calm", verdict=Verdict.PASS, said="All 3 held.", trial="refuse"),
-        RuleOutcome(rule="kept", verdict=Verdict.PASS, said="All 4 there.", trial="refuse"),
-        RuleOutcome(rule="kept", verdict=Verdict.FAIL, said="#7 is gone.", trial="drop"),
+        RuleOutcome(rule="calm", verdict=Verdict.PASS, remark="All 3 held.", trial="refuse"),
+        RuleOutcome(rule="kept", verdict=Verdict.PASS, remark="All 4 there.", trial="refuse"),
+        RuleOutcome(rule="kept", verdict=Verdict.FAIL, remark="#7 is gone.", trial="drop"),
     )
-    findings = Findings(observed="One is gone.", rules=outcomes)
+    findings = Findings(observations=(observe("One is gone."),), rules=outcomes)
     judgement = msgspec.structs.replace(
         judgement_of(recording, Verdict.FAIL), findings=findings, trials=("refuse", "drop")
     )
@@ -189,7 +192,7 @@ def test_what_came_over_the_wire_is_shown_and_not_obeyed(tmp_path: Path) -> None
     judgement = judgement_of(recording)
     [shown] = judgement.findings.lanes
     shown = msgspec.structs.replace(shown, title=RAW, operations=tuple(range(20)), highlight=(3,))
-    found = Findings(observed=RAW, lanes=(shown,))
+    found = Findings(observations=(observe("{raw}", raw=RAW),), lanes=(shown,))
     judgement = msgspec.structs.replace(judgement, findings=found, hypothesis=RAW)
     page = build(recording, judgement, tmp_path, notes).read_text()
     assert "script" not in tags_of(page).names

@@ -7,7 +7,8 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from chaos.checkers.findings import Findings, Judgement, RuleOutcome, Verdict
+from chaos.checkers.findings import Findings, Judgement
+from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Recording
 from chaos.report.terminal import show
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
@@ -64,11 +65,11 @@ def test_a_sparkline_is_low_where_requests_were_not_answered(recording: Recordin
 
 def test_what_broke_is_on_top_and_markup_is_only_text(recording: Recording) -> None:
     outcomes = (
-        RuleOutcome(rule="calm", verdict=Verdict.PASS, said="well"),
-        RuleOutcome(rule="[red]kept[/nonsense]", verdict=Verdict.FAIL, said="gone\x1b[2J\x07"),
+        RuleOutcome(rule="calm", verdict=Verdict.PASS, remark="well"),
+        RuleOutcome(rule="[red]kept[/nonsense]", verdict=Verdict.FAIL, remark="gone\x1b[2J\x07"),
     )
     judgement = msgspec.structs.replace(
-        judgement_of(recording, Verdict.FAIL), findings=Findings(observed="", rules=outcomes)
+        judgement_of(recording, Verdict.FAIL), findings=Findings(rules=outcomes)
     )
     lines = printed(recording, judgement)
     assert lines[0].startswith("✘ FAIL")
@@ -80,7 +81,7 @@ def test_what_broke_is_on_top_and_markup_is_only_text(recording: Recording) -> N
 def test_a_run_of_which_nothing_is_left_has_a_verdict(recording: Recording) -> None:
     empty = msgspec.structs.replace(recording, trials=())
     judgement = msgspec.structs.replace(
-        judgement_of(recording, Verdict.INVALID), findings=Findings(observed="")
+        judgement_of(recording, Verdict.INVALID), findings=Findings()
     )
     lines = printed(empty, judgement)
     assert lines[0].startswith("⚠ INVALID")

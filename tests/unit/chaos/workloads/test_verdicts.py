@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from aiohttp import web
 
-from chaos.checkers.findings import Verdict
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome, Trial, TrialHead
 from chaos.checkers.rules import (
@@ -99,7 +99,7 @@ async def test_a_store_that_keeps_refused_claims_is_convicted(trial: Try) -> Non
     trial.store.stores_refused = True
     claims = Claims(MODE, keys=2)
     await trial.run(claims, steps=30)
-    assert definite_failures.RULE in trial.broken(claims)
+    assert definite_failures.RULE.name in trial.broken(claims)
 
 
 # -- long values ---------------------------------------------------------------------------------
@@ -122,7 +122,7 @@ async def test_a_store_that_cuts_long_values_is_convicted(
     trial.store.kept_bytes_max = 16_384
     workload = kind(MODE, keys=3)
     await trial.run(workload, steps=200)
-    assert integrity.RULE in trial.broken(workload)
+    assert integrity.RULE.name in trial.broken(workload)
 
 
 # -- bulk ----------------------------------------------------------------------------------------
@@ -150,7 +150,7 @@ async def test_a_store_that_drops_few_writes_is_convicted(trial: Try) -> None:
     trial.store.instead = drops_one_in_50
     bulk = Bulk(MODE, keys=30, each=4)
     await trial.run(bulk, steps=10)
-    assert lost_writes.RULE in trial.broken(bulk)
+    assert lost_writes.RULE.name in trial.broken(bulk)
 
 
 # -- metadata, lists, keys that are written once -------------------------------------------------
@@ -161,7 +161,7 @@ async def test_a_store_that_changes_a_header_of_a_value_is_convicted(trial, head
     trial.store.changed_headers = {header: "other/other"}
     once = Once(MODE, keys=2)
     await trial.run(once, steps=3)
-    assert trial.broken(once) == {integrity.RULE}
+    assert trial.broken(once) == {integrity.RULE.name}
 
 
 async def test_each_key_is_written_once_and_then_read(trial):

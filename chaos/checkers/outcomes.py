@@ -1,0 +1,151 @@
+"""Rules, their outcomes, and the verdict that these give together.
+
+An outcome has fields and no sentence; `report/sentences.py` makes that.
+"""
+
+import enum
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+import msgspec
+
+from chaos.checkers.recordings.recording import Operation, Trial
+
+EVIDENCE_MAX: Final = 8
+
+Numbers = Mapping[str, float | None]
+"""By names that end in their unit, if any: `_s`, `_ms`, `_hz`, `_kb`, `_percent`."""
+
+
+class Verdict(enum.StrEnum):
+    """The result of a rule or of a run."""
+
+    PASS = "pass"
+    FAIL = "fail"
+    INVALID = "invalid"
+    """Faults or load were not as planned, so nothing may be concluded."""
+
+
+def overall(verdicts: Iterable[Verdict]) -> Verdict:
+    """FAIL if anything did, else INVALID if anything is, else PASS."""
+    found = set(verdicts)
+    return next((v for v in (Verdict.FAIL, Verdict.INVALID) if v in found), Verdict.PASS)
+
+
+class Breach(msgspec.Struct, frozen=True, omit_defaults=True, rename={"description": "said"}):
+    """One case in which a rule is broken. The report adds the key's history and the faults.
+
+    Attributes:
+        description: what is wrong, as a whole clause.
+        operations: indexes of the requests that show it.
+        place: bucket and key; those of the last request if not given.
+        node: where it was found, if not in an answer.
+        read: the read that shows it, given whole because `Trial.last_reads` are numbered apart.
+        at_s: when it was found, if by no request of the history and before the end.
+        kind: tells apart the ways in which one rule can be broken.
+    """
+
+    description: str
+    operations: tuple[int, ...] = ()
+    place: tuple[str, str] | None = None
+    node: str = ""
+    read: Operation | None = None
+    at_s: float | None = None
+    kind: str = ""
+
+
+class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}):
+    """The result of one rule in one trial.
+
+    Attributes:
+        rule: its name, e.g. `no acknowledged write is lost`.
+        trial: its name; "" for the run as a whole.
+        checked: how many cases were checked; `subject` is their noun, such as `read`.
+        breaches: the cases that break the rule, the clearest first. A rule that compares one of its
+            `numbers` with a limit fails without any.
+        unknown: why something could not be checked.
+        remark: a fact that is no number.
+        evidence: indexes of a few operations that show it.
+        is_safety: a breach counts even if faults or load were not as planned.
+    """
+
+    rule: str
+    verdict: Verdict
+    trial: str = ""
+    checked: int = 0
+    subject: str = ""
+    breaches: tuple[Breach, ...] = ()
+    unknown: tuple[str, ...] = ()
+    numbers: Numbers = {}
+    remark: str = ""
+    evidence: tuple[int, ...] = ()
+    is_safety: bool = False
+
+
+class Rule(NamedTuple):
+    """A claim about each case of a `subject`. With `needs_cases`, no case at all proves nothing."""
+
+    name: str
+    subject: str = ""
+    is_safety: bool = False
+    needs_cases: bool = False
+
+    def judge(
+        self,
+        trial: Trial | None,
+        checked: int = 0,
+        numbers: Numbers | None = None,
+        *,
+        breaches: Iterable[Breach] = (),
+        holds: bool = True,
+        unknown: Iterable[str] | str = "",
+        remark: str = "",
+    ) -> RuleOutcome:
+        """FAIL with a breach, or unless the rule `holds`.
+
+        If anything is `unknown`, the outcome is INVALID, unless a safety rule is broken.
+        """
+        found = tuple(breaches)
+        reasons = tuple(filter(None, [unknown] if isinstance(unknown, str) else unknown))
+        if self.needs_cases and not checked and not reasons:
+            reasons = (f"there was no {self.subject}",)
+        verdict = Verdict.FAIL if found or not holds else Verdict.PASS
+        if reasons and not (verdict is Verdict.FAIL and self.is_safety):
+            verdict = Verdict.INVALID
+        evidence = dict.fromkeys(index for breach in found for index in breach.operations)
+        return RuleOutcome(
+            rule=self.name,
+            verdict=verdict,
+            trial=trial.name if trial else "",
+            checked=checked,
+            subject=self.subject,
+            breaches=found,
+            unknown=reasons,
+            numbers=numbers or {},
+            remark=remark,
+            evidence=tuple(evidence)[:EVIDENCE_MAX],
+            is_safety=self.is_safety,
+        )
+
+
+def deciding(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
+    """The outcomes that decide a run, safety rules first; none for a PASS.
+
+    A busy machine or a broken lab spoils predictions and latencies. So in a trial with an INVALID
+    outcome, only a safety rule can FAIL.
+    """
+    outcomes = sorted(rules, key=lambda one: not one.is_safety)
+    invalid = [one for one in outcomes if one.verdict is Verdict.INVALID]
+    spoiled = {one.trial for one in invalid}
+    fails = [
+        one
+        for one in outcomes
+        if one.verdict is Verdict.FAIL
+        and (one.is_safety or not (spoiled if one.trial == "" else one.trial in spoiled))
+    ]
+    return fails or invalid
+
+
+def verdict_on(rules: Iterable[RuleOutcome]) -> Verdict:
+    """What all rules of a run say together."""
+    return overall(one.verdict for one in deciding(rules))

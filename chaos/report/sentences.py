@@ -1,0 +1,154 @@
+"""Makes the sentences of a report from the fields of outcomes and findings."""
+
+from collections.abc import Mapping, Sequence
+from string import Formatter
+from typing import Final
+
+from chaos.checkers.findings import Availability, Cost, Findings, Measurement, StalenessCurve
+from chaos.checkers.outcomes import RuleOutcome
+from chaos.checkers.support.messages import counted, listed
+from chaos.report.cap_table import in_words
+from chaos.report.words import label_of, number, split_unit, unit_of
+
+CASES_MAX: Final = 3
+"""Breaches that a sentence spells out, and reasons why it is unknown. It counts the rest."""
+
+_SIDES_MAX: Final = 3
+
+
+def describe_outcome(outcome: RuleOutcome) -> str:
+    """Such as `2 breaches in 40 keys (limit: 30 s): FIRST; SECOND`, or `40 keys checked`."""
+    named = ((*split_unit(name), value) for name, value in outcome.numbers.items())
+    numbers = ", ".join(f"{label}: {number(value, unit)}" for label, unit, value in named)
+    cases, count = counted(outcome.checked, outcome.subject), len(outcome.breaches)
+    head = (
+        f"{cases} checked" if outcome.subject and (outcome.checked or not outcome.unknown) else ""
+    )
+    if count:
+        head = f"{count:,} {'breach' if count == 1 else 'breaches'}{head and f' in {cases}'}"
+    head = f"{head} ({numbers})" if head and numbers else head or numbers
+    if count:
+        head += f": {_join_few([breach.description for breach in outcome.breaches])}"
+    return "; ".join(filter(None, [head, _join_few(outcome.unknown), outcome.remark]))
+
+
+def _join_few(clauses: Sequence[str]) -> str:
+    more = len(clauses) - CASES_MAX
+    return "; ".join(clauses[:CASES_MAX]) + f"; and {more:,} more" * (more > 0)
+
+
+def describe_comparison(one: Measurement | Availability) -> tuple[str, str]:
+    """The name of a number that is held to a prediction, and how the two compare."""
+    if isinstance(one, Measurement):
+        name, unit, sample = label_of(one), unit_of(one), ""
+    else:
+        name = f"availability of {one.mode}, side {one.side}, {one.action}s"
+        unit, sample = "%", f" of {one.requests:,}"
+    return name, (
+        f"measured {number(one.measured, unit)}{sample}, predicted {number(one.predicted, unit)},"
+        f" may differ by {number(one.tolerance)}"
+    )
+
+
+def describe_findings(found: Findings) -> str:
+    """What was observed: the template of each observation, filled with its values.
+
+    `{took_s}` gives a number with the unit of its name, and `{reads:read}` a count with this noun.
+    Of a mapping, `{lost_percent:with}` gives `3 % with KEY and 5 % with OTHER`.
+    `{availability}`, `{cap}`, `{costs}` and `{staleness}` sum up those fields of the findings.
+    """
+    sums = {
+        "availability": describe_availability(found.availability),
+        "cap": in_words(found.cap),
+        "costs": _describe_costs(found.costs),
+        "staleness": _describe_staleness(found.staleness),
+    }
+    return " ".join(_fill(one.template, {**sums, **one.values}) for one in found.observations)
+
+
+def _fill(template: str, values: Mapping[str, object]) -> str:
+    text = ""
+    for literal, name, noun, _ in Formatter().parse(template):
+        value, unit = (values[name], split_unit(name)[1]) if name else ("", "")
+        if isinstance(value, Mapping):  # numbers by what they were measured with
+            items = [" ".join(filter(None, [number(n, unit), noun, of])) for of, n in value.items()]
+            value = listed(items) or "none"
+        elif isinstance(value, int | float | None):
+            value = counted(round(value or 0), noun) if noun else number(value, unit)
+        text += f"{literal}{value}"
+    return text
+
+
+def describe_availability(rows: Sequence[Availability]) -> str:
+    """The modes that were always answered, the worst of the others, and the prediction's error."""
+    if not rows:
+        return "No request was sent while a fault was known."
+    places = dict.fromkeys((row.trial, row.side) for row in rows)
+    if len(places) > _SIDES_MAX:
+        said = [_describe_side(rows, "")]
+    else:
+        said = [
+            _describe_side(
+                [row for row in rows if (row.trial, row.side) == place], f"On side {place[1]}"
+            )
+            for place in places
+        ]
+    said[0] = f"Once the nodes had detected the fault: {said[0][0].lower()}{said[0][1:]}"
+    apart = [abs(row.measured - row.predicted) for row in rows if row.predicted is not None]
+    if apart:
+        most = max(apart)
+        said.append(
+            "These shares are exactly as predicted."
+            if round(most, 1) == 0
+            else f"The predictions are off by at most {most:.1f} percentage points."
+        )
+    return " ".join(said)
+
+
+def _describe_side(rows: Sequence[Availability], where: str) -> str:
+    worst = {
+        mode: min((row for row in rows if row.mode == mode), key=lambda row: row.measured)
+        for mode in dict.fromkeys(row.mode for row in rows)
+    }
+    whole = [mode for mode, row in worst.items() if row.measured == 100]
+    partly = [
+        f"{row.measured:.0f} % of {row.action}s with {mode}"
+        + ("" if where else f" ({row.trial}, side {row.side})")
+        for mode, row in worst.items()
+        if row.measured < 100
+    ]
+    said = [f"all requests were answered with {listed(whole)}"] if whole else []
+    said += [f"the lowest share answered was {listed(partly)}"] if partly else []
+    return f"{where or 'Over all sides'}, {'; '.join(said)}."
+
+
+def _describe_costs(costs: Sequence[Cost]) -> str:
+    sentences = []
+    for store in dict.fromkeys(cost.store for cost in costs):
+        own = [cost for cost in costs if cost.store == store]
+        sums = {
+            "writes lost": [cost.lost for cost in own],
+            "stale reads": [cost.stale for cost in own],
+            "locks with two holders": [cost.locks_shared for cost in own],
+            "jobs lost": [cost.jobs.lost for cost in own if cost.jobs],
+            "jobs run twice": [cost.jobs.run_twice for cost in own if cost.jobs],
+        }
+        counts = ", ".join(f"{sum(each)} {name}" for name, each in sums.items() if each)
+        sentences.append(f"{store}: {counts}.")
+    return " ".join(sentences)
+
+
+def _describe_staleness(curves: Sequence[StalenessCurve]) -> str:
+    if not (points := [point for curve in curves for point in curve.points]):
+        return "No read came at its time."
+    spans = [
+        " to ".join(dict.fromkeys(f"{curve.points[end].measured:.0f}" for end in (0, -1)))
+        + f" % with {curve.mode}"
+        for curve in curves
+        if curve.points
+    ]
+    return (
+        f"From {points[0].after_ms:g} to {points[-1].after_ms:g} ms after the acknowledgement the"
+        f" share of reads that saw the write was {listed(spans)}; at most"
+        f" {max(point.error for point in points):.1f} points from what the delays predict."
+    )

@@ -1,0 +1,31 @@
+"""Makes the headings and cells of a table from its named values."""
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from chaos.report.words import number, split_unit
+
+
+class TextTable(NamedTuple):
+    """A table as it is shown."""
+
+    title: str
+    description: str
+    columns: tuple[str, ...]
+    rows: tuple[tuple[str, ...], ...]
+
+
+def format_table(
+    title: str, description: str, records: Iterable[Mapping[str, object]], pair_template: str = ""
+) -> TextTable:
+    """Takes the fields of a `findings.Table`. A heading has the unit of its column's name."""
+
+    def format_cell(value: object) -> str:
+        if isinstance(value, tuple):
+            return "" if None in value else pair_template.format(*map(number, value))
+        return number(value) if isinstance(value, int | float) else str(value or "")
+
+    rows = list(records)
+    columns = tuple(", ".join(filter(None, split_unit(name))) for name in (rows[0] if rows else ()))
+    cells = tuple(tuple(map(format_cell, row.values())) for row in rows)
+    return TextTable(title, description, columns, cells)

@@ -1,0 +1,96 @@
+"""The sentences and tables that the report makes from fields."""
+
+import pytest
+
+from chaos.checkers.findings import Measurement, collect_findings, observe
+from chaos.checkers.outcomes import Breach, Rule
+from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action
+from chaos.experiments.measurements.availability import availability
+from chaos.report.sentences import (
+    describe_availability,
+    describe_comparison,
+    describe_findings,
+    describe_outcome,
+)
+from chaos.report.tables import format_table
+from tests.unit.chaos.experiments.recordings import Cut
+
+RULE = Rule("nothing is lost", "write", is_safety=True, needs_cases=True)
+GONE = [Breach(f"#{number} is gone") for number in range(5)]
+
+GET = Action.GET
+STRICT = ConsistencyMode(r=2, w=2, sloppy=False)
+KNOWN = [12.0 + 0.5 * i for i in range(10)]
+
+
+@pytest.mark.parametrize(
+    ("outcome", "sentence"),
+    [
+        (RULE.judge(None, 2911), "2,911 writes checked"),
+        (
+            RULE.judge(None, 1, {"keys": 1, "took_s": 2.04}),
+            "1 write checked (keys: 1, took: 2.0 s)",
+        ),
+        (RULE.judge(None), "there was no write"),
+        (
+            RULE.judge(None, 9, breaches=GONE[:1], unknown="k is unread"),
+            "1 breach in 9 writes: #0 is gone; k is unread",
+        ),
+        (
+            RULE.judge(None, 9, breaches=GONE),
+            "5 breaches in 9 writes: #0 is gone; #1 is gone; #2 is gone; and 2 more",
+        ),
+        (Rule("quick").judge(None, numbers={"p99_ms": None}, remark="idle"), "p99: -; idle"),
+    ],
+)
+def test_an_outcome_is_told_with_its_cases_numbers_breaches_and_doubts(outcome, sentence):
+    assert describe_outcome(outcome) == sentence
+
+
+def test_a_template_is_filled_with_measurements_and_values_in_their_units():
+    template = "{node} took {took_ms} for {reads:read}, and lost {lost_percent:with}."
+    values = {"node": "{n1}", "reads": 1, "lost_percent": {"R=1": 2.5, "R=2": 0}}
+    found = collect_findings([Measurement("took_ms", 12.34), observe(template, **values)])
+    assert (
+        describe_findings(found)
+        == "{n1} took 12.3 ms for 1 read, and lost 2.5 % with R=1 and 0 % with R=2."
+    )
+
+
+def test_a_prediction_is_told_beside_what_was_measured():
+    figure = Measurement("reads_answered_percent", 96.9, 100, 3, group="strict 2/2")
+    assert describe_comparison(figure) == (
+        "reads answered, strict 2/2",
+        "measured 96.9 %, predicted 100 %, may differ by 3",
+    )
+
+
+def test_a_table_has_units_in_its_headings_and_leaves_out_what_was_not_measured():
+    records = [
+        {"mode": "a", "p99_ms": 0, "stale": (12.5, 8)},
+        {"mode": "b", "p99_ms": None, "stale": (None, 0)},
+    ]
+    table = format_table("", "", records, "{} % of {}")
+    assert table.columns == ("mode", "p99, ms", "stale")
+    assert table.rows == (("a", "0", "12.5 % of 8"), ("b", "", ""))
+
+
+def test_words_tell_the_worst_of_a_mode_and_no_average() -> None:
+    cut = Cut(mode=STRICT)
+    cut.asks("A", GET, KNOWN)
+    cut.asks("B", GET, KNOWN, answered=False)
+    words = describe_availability(availability([cut.trial()]))
+    assert "on side A, all requests were answered with strict 2/2" in words
+    assert "On side B, the lowest share answered was 0 % of reads with strict 2/2" in words
+
+
+def test_words_name_the_greatest_distance_from_a_prediction() -> None:
+    cut = Cut(mode=STRICT)
+    cut.asks("A", GET, KNOWN[:9])
+    cut.asks("A", GET, KNOWN[9:], answered=False)
+    assert "10.0 percentage points" in describe_availability(availability([cut.trial()]))
+
+
+def test_words_say_if_nothing_was_measured() -> None:
+    assert describe_availability(()) == "No request was sent while a fault was known."
