@@ -13,23 +13,14 @@ from chaos.workloads.workload import Workload, in_turn
 
 
 class Bulk(Workload):
-    """A step reads a key, and may replace all its siblings by one value."""
+    """A step reads a key, and every second one replaces all its siblings by one value."""
 
     is_sequential = True
 
-    def __init__(
-        self,
-        mode: ConsistencyMode,
-        *,
-        keys: int = 200,
-        each: int = 15,
-        replace_fraction: float = 0.5,
-        name: str = "bulk",
-    ) -> None:
+    def __init__(self, mode: ConsistencyMode, *, keys: int = 200, each: int = 15) -> None:
         """Each key is written `each` times before the load; use 1 with last-write-wins."""
-        super().__init__(name, mode, keys=keys)
+        super().__init__("bulk", mode, keys=keys)
         self._each = each
-        self._replace_fraction = replace_fraction
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         for turn in range(self._each):
@@ -39,7 +30,7 @@ class Bulk(Workload):
             await self._preload(in_turn(keys, clients), returning=False)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        key, replaces = rng.choice(self.keys), rng.random() < self._replace_fraction
+        key, replaces = rng.choice(self.keys), rng.random() < 0.5
         reply = await self._get(client, key, rng, intended_s)
         if reply.is_ok and replaces:
             await self._put(client, key, rng, based_on=reply)

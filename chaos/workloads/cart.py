@@ -23,15 +23,10 @@ class Cart(Workload):
     is_sequential = True
 
     def __init__(
-        self,
-        mode: ConsistencyMode,
-        *,
-        keys: int = 5,
-        remove_fraction: float = 0.3,
-        name: str = "cart",
+        self, mode: ConsistencyMode, *, keys: int = 5, remove_fraction: float = 0.3
     ) -> None:
         """`remove_fraction` of the steps remove an item, if the cart has one."""
-        super().__init__(name, mode, keys=keys)
+        super().__init__("cart", mode, keys=keys)
         self._remove_fraction = remove_fraction
         self._items = count(1)
 

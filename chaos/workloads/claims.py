@@ -6,10 +6,13 @@ acknowledged, and are siblings then.
 """
 
 from random import Random
+from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload
+
+_RELEASE_FRACTION: Final = 0.3
 
 
 class Claims(Workload):
@@ -17,34 +20,15 @@ class Claims(Workload):
 
     is_sequential = True
 
-    def __init__(
-        self,
-        mode: ConsistencyMode,
-        *,
-        keys: int = 4,
-        release_fraction: float = 0.3,
-        name: str = "claims",
-    ) -> None:
-        """`release_fraction` of the steps delete a name's claims."""
-        super().__init__(name, mode, keys=keys)
-        self._release_fraction = release_fraction
+    def __init__(self, mode: ConsistencyMode, *, keys: int = 4) -> None:
+        super().__init__("claims", mode, keys=keys)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        key, releases = rng.choice(self.keys), rng.random() < self._release_fraction
+        key, releases = rng.choice(self.keys), rng.random() < _RELEASE_FRACTION
         if not releases:
-            await self._claim(client, key, rng, intended_s)
+            target = self.target(key, client.draw_node(rng))
+            await client.put(target, if_none_match=True, intended_s=intended_s)
             return
         reply = await self._get(client, key, rng, intended_s)
         if reply.shown:
             await self._delete(client, key, rng, based_on=reply)
-
-    async def _claim(self, client: LabClient, key: str, rng: Random, intended_s: float) -> None:
-        await client.put(
-            self.mode,
-            self.name,
-            self.bucket,
-            key,
-            client.draw_node(rng),
-            if_none_match=True,
-            intended_s=intended_s,
-        )

@@ -1,4 +1,4 @@
-"""Redis commands whose replies show their order (`model/commands.py`)."""
+"""Redis commands whose replies show their order (`recordings/commands.py`)."""
 
 from collections.abc import Mapping, Sequence
 from itertools import count
@@ -53,17 +53,10 @@ class NumberCommands(Workload):
             Verb.SWAP: ("EVAL", _SWAP, 1, key, number),
             Verb.TAKE: ("EVAL", _TAKE, 1, key),
         }
+        action, target = _ACTIONS.get(verb, Action.PUT), self.target(key, client.draw_node(rng))
+        written = None if verb is Verb.GET else str(number)
         asked = client.history.invoke(
-            client,
-            _ACTIONS.get(verb, Action.PUT),
-            self.mode,
-            workload=self.name,
-            bucket=self.bucket,
-            key=key,
-            node=client.draw_node(rng),
-            intended_s=intended_s,
-            written=None if verb is Verb.GET else str(number),
-            note=verb.value,
+            client, action, target, intended_s, written=written, note=verb.value
         )
         shown = await replied(client, asked, *words.get(verb, (verb.value, key)))
         if shown and verb is Verb.SET_NX:

@@ -14,5 +14,5 @@ class Tallies(Workload):
         super().__init__("tallies", mode, keys=keys)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        key, node = rng.choice(self.keys), client.draw_node(rng)
-        await client.add(self.mode, self.name, self.bucket, key, node, intended_s=intended_s)
+        target = self.target(rng.choice(self.keys), client.draw_node(rng))
+        await client.add(target, intended_s=intended_s)

@@ -4,10 +4,14 @@ What was deleted must not come back, and what was written after a delete must no
 """
 
 from random import Random
+from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload
+
+_DELETE_FRACTION: Final = 0.6
+"""Of the steps that find a value."""
 
 
 class Deletes(Workload):
@@ -15,23 +19,14 @@ class Deletes(Workload):
 
     is_sequential = True
 
-    def __init__(
-        self,
-        mode: ConsistencyMode,
-        *,
-        keys: int = 6,
-        delete_fraction: float = 0.6,
-        name: str = "deletes",
-    ) -> None:
-        """Of the steps that find a value, `delete_fraction` delete it."""
+    def __init__(self, mode: ConsistencyMode, *, keys: int = 6, name: str = "deletes") -> None:
         super().__init__(name, mode, keys=keys)
-        self._delete_fraction = delete_fraction
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         await self._change(client, rng.choice(self.keys), rng, intended_s)
 
     async def _change(self, client: LabClient, key: str, rng: Random, intended_s: float) -> None:
-        deletes = rng.random() < self._delete_fraction
+        deletes = rng.random() < _DELETE_FRACTION
         reply = await self._get(client, key, rng, intended_s)
         if reply.shown and deletes:
             await self._delete(client, key, rng, based_on=reply)

@@ -6,21 +6,11 @@ from collections.abc import Mapping
 from random import Random
 from typing import Final
 
-from chaos.checkers.recordings.expiry import (
-    EARLY,
-    LATE,
-    LONG,
-    LONG_ADDS,
-    RIVAL_TTLS,
-    SHORT,
-    SLACK_S,
-    TOUCHED_S,
-    TTL_S,
-    WRITTEN,
-)
+from chaos.checkers.recordings import expiry as ttls
+from chaos.checkers.recordings.expiry import EARLY, LATE, SLACK_S, TOUCHED_S, TTL_S, WRITTEN
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome
-from chaos.workloads.clients.lab_client import LabClient
+from chaos.workloads.clients.lab_client import LabClient, Target
 from chaos.workloads.workload import PRELOAD, Workload, in_turn
 
 _LONG_S: Final = 3600.0
@@ -35,11 +25,11 @@ class _KeyAfterKey(Workload):
         self._left = list(self.keys)
         self._lasts_s, self._until_s = lasts_s, math.inf
 
-    def _next(self, intended_s: float) -> tuple[ConsistencyMode, str, str, str] | None:
+    def _next(self, intended_s: float) -> str | None:
         self._until_s = min(self._until_s, intended_s + self._lasts_s)
         if not self._left or intended_s > self._until_s:
             return None
-        return self.mode, self.name, self.bucket, self._left.pop()
+        return self._left.pop()
 
 
 class RivalTtls(_KeyAfterKey):
@@ -49,18 +39,20 @@ class RivalTtls(_KeyAfterKey):
     """
 
     def __init__(self, mode: ConsistencyMode, *, keys: int, lasts_s: float = math.inf) -> None:
-        super().__init__(RIVAL_TTLS, mode, keys, lasts_s)
+        super().__init__(ttls.RIVAL_TTLS, mode, keys, lasts_s)
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         for key, client in in_turn(self.keys, clients).items():
-            await client.add(self.mode, self.name, self.bucket, key, client.nodes[0], note=PRELOAD)
+            await client.add(self.target(key, client.nodes[0]), note=PRELOAD)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        if (where := self._next(intended_s)) is None:
+        if (key := self._next(intended_s)) is None:
             return
-        one, other = rng.sample(client.nodes, 2)
-        await client.add(*where, one, intended_s=intended_s, by=LONG_ADDS, ttl_s=_LONG_S, note=LONG)
-        await client.add(*where, other, ttl_s=TTL_S, note=SHORT)
+        one, other = (self.target(key, node) for node in rng.sample(client.nodes, 2))
+        await client.add(
+            one, intended_s=intended_s, by=ttls.LONG_ADDS, ttl_s=_LONG_S, note=ttls.LONG
+        )
+        await client.add(other, ttl_s=TTL_S, note=ttls.SHORT)
 
 
 class Expiring(_KeyAfterKey):
@@ -83,46 +75,41 @@ class Expiring(_KeyAfterKey):
         await self._preload(in_turn(self.keys, clients), returning=False)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        if (where := self._next(intended_s)) is None:
+        if (key := self._next(intended_s)) is None:
             return
-        old = await client.get(*where, client.draw_node(rng), intended_s=intended_s)
+
+        def anywhere() -> Target:
+            return self.target(key, client.draw_node(rng))
+
+        old = await client.get(anywhere(), intended_s=intended_s)
         if not old.shown:
             return
-        node = client.draw_node(rng)
+        target = anywhere()
         new = await client.put(
-            *where, node, based_on=old, returning=True, ttl_s=TTL_S, indexed=True, note=WRITTEN
+            target, based_on=old, returning=True, ttl_s=TTL_S, indexed=True, note=WRITTEN
         )
         if new.outcome is Outcome.FAIL:
             return
+        lane, name, basis = client.lane(-new.index), f"{key} expired", new if new.is_ok else old
         expiry = client.history.invoke(
-            client.lane(-new.index),
-            Action.DELETE,
-            self.mode,
-            workload=self.name,
-            bucket=self.bucket,
-            key=where[-1],
-            node=node,
-            intended_s=None,
-            written=f"{where[-1]} expired",
-            based_on=(new if new.is_ok else old).index,
-            note="expiry",
+            lane, Action.DELETE, target, written=name, based_on=basis.index, note="expiry"
         )
         if not new.is_ok:  # the value may be stored, and then expires too
             client.history.end(expiry, Outcome.INFO)
             return
-        await client.get(*where, client.draw_node(rng), note=EARLY)
+        await client.get(anywhere(), note=EARLY)
         outcome = Outcome.FAIL
         if rng.random() < 0.5:
-            outcome = (await client.touch(*where, client.draw_node(rng), ttl_s=TOUCHED_S)).outcome
+            outcome = (await client.touch(anywhere(), ttl_s=TOUCHED_S)).outcome
         if outcome is Outcome.INFO:
             client.history.end(expiry, Outcome.INFO)
             return
         await asyncio.sleep(TTL_S + SLACK_S)
         if outcome is Outcome.OK:
-            await client.get(*where, client.draw_node(rng), note=EARLY)
+            await client.get(anywhere(), note=EARLY)
             await asyncio.sleep(TOUCHED_S - TTL_S)
         client.history.end(expiry, Outcome.OK, status=204)
-        await client.get(*where, client.draw_node(rng), note=LATE)
+        await client.get(anywhere(), note=LATE)
         if (now_s := client.history.clock_s()) > self._queried_s + _QUERY_INTERVAL_S:
             self._queried_s = now_s
-            await client.list_keys(self.mode, self.bucket, client.draw_node(rng), query=True)
+            await client.list_keys(anywhere(), query=True)

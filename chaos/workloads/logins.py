@@ -6,11 +6,9 @@ from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Outcome
-from chaos.workloads.clients.lab_client import LabClient
+from chaos.workloads.clients.lab_client import LabClient, Target
 from chaos.workloads.redis_clients import replied
 from chaos.workloads.workload import Workload
-
-_ACTIONS: Final = {"GET": Action.GET, "SET": Action.PUT, "DEL": Action.DELETE}
 
 _OPEN_MIN: Final = 20
 """So many sessions stay open, so the one that is ended is old enough to be in every region."""
@@ -27,39 +25,26 @@ class Logins(Workload):
         self._open = deque[str]()
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        asked = (client, self.mode, self.name, self.bucket, intended_s)
         if rng.random() < self._logout_fraction and len(self._open) > _OPEN_MIN:
-            await command(*asked, "DEL", self._open.popleft())
-        elif self._unused and await command(*asked, "SET", key := self._unused.popleft(), key):
-            self._open.append(key)
+            await command(client, Action.DELETE, self.target(self._open.popleft(), ""), intended_s)
+        elif self._unused:
+            key = self._unused.popleft()
+            if await command(client, Action.PUT, self.target(key, ""), intended_s):
+                self._open.append(key)
 
 
 async def command(
-    client: LabClient,
-    mode: ConsistencyMode,
-    workload: str,
-    bucket: str,
-    intended_s: float | None,
-    *words: str,
+    client: LabClient, action: Action, target: Target, intended_s: float | None = None
 ) -> bool:
-    """Send and record a GET, SET or DEL. Returns whether it succeeded."""
-    node, action = await client.redis.master(), _ACTIONS[words[0]]
-    is_write = action is not Action.GET
-    asked = client.history.invoke(
-        client,
-        action,
-        mode,
-        workload=workload,
-        bucket=bucket,
-        key=words[1],
-        node=node,
-        intended_s=intended_s,
-        written=words[-1] if is_write else None,
-    )
-    if (reply := await replied(client, asked, *words)) is None:
+    """Send and record a GET, SET or DEL, through the master. Returns whether it succeeded."""
+    key, target = target.key, target._replace(node=await client.redis.master())
+    words = {Action.GET: ("GET", key), Action.PUT: ("SET", key, key), Action.DELETE: ("DEL", key)}
+    written = None if action is Action.GET else key
+    asked = client.history.invoke(client, action, target, intended_s, written=written)
+    if (reply := await replied(client, asked, *words[action])) is None:
         return False
     if action is Action.DELETE and reply == ("0",):
         client.history.end(asked, Outcome.FAIL, status=CONDITION_FAILED, error="it is not there")
         return False
-    client.history.end(asked, Outcome.OK, shown=None if is_write else reply)
+    client.history.end(asked, Outcome.OK, shown=None if asked.is_write else reply)
     return True

@@ -29,7 +29,7 @@ class Lists(Deletes):
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if rng.random() < _LIST_FRACTION:
             node = client.draw_node(rng)
-            await client.list_keys(self.mode, self.bucket, node, query=rng.random() < 0.5)
+            await client.list_keys(self.target("", node), query=rng.random() < 0.5)
         else:
             await super().step(client, rng, intended_s)
 
@@ -55,6 +55,6 @@ class Batches(Deletes):
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         async with asyncio.TaskGroup() as group:
-            client = client.in_bulk(self.mode, self.bucket, client.draw_node(rng), group)
+            client = client.in_bulk(self.target("", client.draw_node(rng)), group)
             for key in rng.sample(self.keys, _BATCH_KEYS):
                 group.create_task(self._change(client, key, rng, intended_s))

@@ -50,17 +50,9 @@ class JobQueue(Workload):
     ) -> tuple[str, ...] | None:
         self._sent += 1
         key, job, is_push = self.keys[0], f"job {self._sent}", action is Action.PUT
-        asked = client.history.invoke(
-            client,
-            action,
-            self.mode,
-            workload=self.name,
-            bucket=self.bucket,
-            key=key,
-            node=await client.redis.master(),
-            intended_s=intended_s,
-            written=job if is_push else f"no {job}",
-        )
+        target = self.target(key, await client.redis.master())
+        written = job if is_push else f"no {job}"
+        asked = client.history.invoke(client, action, target, intended_s, written=written)
         words = ("RPUSH", key, job) if is_push else ("BLPOP", key, _BLOCKS_S)
         if (reply := await replied(client, asked, *words)) is not None:
             client.history.end(asked, Outcome.OK, shown=None if is_push else reply[1:])

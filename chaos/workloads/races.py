@@ -14,8 +14,8 @@ from typing import Final
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.errors import SettingError
-from chaos.workloads.clients.lab_client import LabClient
-from chaos.workloads.workload import Memory, Workload
+from chaos.workloads.clients.lab_client import LabClient, Reply
+from chaos.workloads.workload import Workload
 
 READS_AFTER: Final = 2
 """Reads that each reader makes after the write has returned."""
@@ -30,26 +30,20 @@ class Races(Workload):
     is_sequential = True
 
     def __init__(
-        self,
-        mode: ConsistencyMode,
-        *,
-        readers: Sequence[str],
-        written_at: str,
-        keys: int,
-        name: str = "races",
+        self, mode: ConsistencyMode, *, readers: Sequence[str], written_at: str, keys: int
     ) -> None:
         """`readers` are clients. Writes go to `written_at`, for keys that it is a primary of."""
-        super().__init__(name, mode, keys=keys)
+        super().__init__("races", mode, keys=keys)
         self._written_at = written_at
         self._reader_names = tuple(readers)
         self._readers: tuple[LabClient, ...] = ()
         self._read_at: list[tuple[str, list[str]]] = []
-        self._memory = Memory()
+        self._preloaded: Mapping[str, Reply] = {}
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         self._readers = tuple(clients[name] for name in self._reader_names)
         writer = next(one for name, one in clients.items() if name not in self._reader_names)
-        self._memory.begin(await self._preload(dict.fromkeys(self.keys, writer)))
+        self._preloaded = await self._preload(dict.fromkeys(self.keys, writer))
 
     def locate(self, placements: Mapping[tuple[str, str], Placement]) -> None:
         """Choose the keys to race for, from the primaries of all keys.
@@ -77,19 +71,9 @@ class Races(Workload):
             for reader in self._readers:
                 turns = cycle(rng.sample(nodes, len(nodes)))
                 group.create_task(self._read_until(written, reader, key, turns))
-            await self._write(client, key, intended_s)
+            target = self.target(key, self._written_at)
+            await client.put(target, based_on=self._preloaded[key], intended_s=intended_s)
             written.set()
-
-    async def _write(self, client: LabClient, key: str, intended_s: float) -> None:
-        await client.put(
-            self.mode,
-            self.name,
-            self.bucket,
-            key,
-            self._written_at,
-            based_on=self._memory.of(client, key),
-            intended_s=intended_s,
-        )
 
     async def _read_until(
         self, written: asyncio.Event, reader: LabClient, key: str, nodes: Iterator[str]
@@ -98,6 +82,6 @@ class Races(Workload):
         after = 0
         for _ in range(READS_MAX):
             after += written.is_set()
-            await reader.get(self.mode, self.name, self.bucket, key, next(nodes))
+            await reader.get(self.target(key, next(nodes)))
             if after == READS_AFTER:
                 return

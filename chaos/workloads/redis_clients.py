@@ -72,17 +72,9 @@ class RedisClients(Workload):
             command = ("INCR", key)
             command = rng.choice([command, ("EVAL", _RATE_LIMIT, 1, key)])
         is_read = command[0] == "GET"
-        asked = client.history.invoke(
-            client,
-            Action.GET if is_read else Action.PUT,
-            self.mode,
-            workload=self.name,
-            bucket=self.bucket,
-            key=key,
-            node=node,
-            intended_s=intended_s,
-            written=None if is_read else value,
-        )
+        action, written = (Action.GET, None) if is_read else (Action.PUT, value)
+        target = self.target(key, node)
+        asked = client.history.invoke(client, action, target, intended_s, written=written)
         if (shown := await replied(client, asked, *command)) is None:
             return
         if is_read or self.name == "counters":

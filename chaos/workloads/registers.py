@@ -4,17 +4,31 @@ A write is based on what its client was last shown of the key, by a read or by i
 so reads and writes are independent requests, and the availability of each can be measured alone.
 """
 
+from collections import Counter
 from collections.abc import Mapping
 from random import Random
+from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.workloads.clients.lab_client import LabClient
+from chaos.checkers.recordings.recording import Outcome
+from chaos.workloads.clients.lab_client import LabClient, Reply
 from chaos.workloads.sizes import draw_filler_bytes
-from chaos.workloads.workload import Memory, Workload, in_turn
+from chaos.workloads.workload import Workload, in_turn
+from dynamo.client.buckets import OnReceipt
+
+UNKNOWN_MAX: Final = 8
+"""A client reads a key again after this many writes of it with an unknown outcome.
+
+Each of them may have become a sibling, and the store allows 100.
+"""
 
 
 class Registers(Workload):
-    """Reads and writes in a fixed mix, of keys drawn evenly."""
+    """Reads and writes in a fixed mix, of keys drawn evenly.
+
+    Other workloads that overwrite their keys build on it. The lanes of a client share what it was
+    shown: they are one program that does several things at a time.
+    """
 
     def __init__(
         self,
@@ -27,24 +41,50 @@ class Registers(Workload):
         """`read_fraction` of the steps are reads."""
         super().__init__(name, mode, keys=keys)
         self._read_fraction = read_fraction
-        self._memory = Memory()
+        self._payload = ""
+        self._preloaded: Mapping[str, Reply] = {}
+        self._last: dict[tuple[str, str], Reply] = {}
+        self._unknown = Counter[tuple[str, str]]()
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
-        self._memory.begin(await self._preload(in_turn(self.keys, clients)))
+        self._preloaded = await self._preload(in_turn(self.keys, clients), self._payload)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key = rng.choice(self.keys)
-        reads = rng.random() < self._read_fraction
-        if reads or self._memory.must_look(client, key):
-            reply = await self._get(client, key, rng, intended_s)
+        if rng.random() < self._read_fraction or self._unknown[client.base, key] >= UNKNOWN_MAX:
+            self._remember(client, key, await self._get(client, key, rng, intended_s))
         else:
-            reply = await self._put(
-                client,
-                key,
-                rng,
-                based_on=self._memory.of(client, key),
-                filler_bytes=draw_filler_bytes(rng),
-                returning=True,
-                intended_s=intended_s,
-            )
-        self._memory.note(client, key, reply)
+            size = draw_filler_bytes(rng)
+            await self._overwrite(client, key, client.draw_node(rng), intended_s, filler_bytes=size)
+
+    async def _overwrite(
+        self,
+        client: LabClient,
+        key: str,
+        node: str,
+        intended_s: float | None = None,
+        *,
+        filler_bytes: int = 0,
+        on_receipt: OnReceipt | None = None,
+    ) -> Reply:
+        """Replace what a client was last shown of a key."""
+        reply = await client.put(
+            self.target(key, node),
+            based_on=self._last.get((client.base, key)) or self._preloaded.get(key),
+            payload=self._payload,
+            filler_bytes=filler_bytes,
+            returning=True,
+            intended_s=intended_s,
+            on_receipt=on_receipt,
+        )
+        self._remember(client, key, reply)
+        return reply
+
+    def _remember(self, client: LabClient, key: str, reply: Reply) -> None:
+        """Keep a reply that has a context, and count writes with an unknown outcome."""
+        which = (client.base, key)
+        self._unknown[which] += reply.outcome is Outcome.INFO
+        if reply.is_ok:
+            del self._unknown[which]
+        if reply.context is not None:
+            self._last[which] = reply

@@ -85,7 +85,7 @@ class Doomed(Workload):
 
         async def at(lane: LabClient, node: str) -> None:
             for key in keys:
-                await lane.get(self.mode, self.name, self.bucket, key, node, note=LOOK)
+                await lane.get(self.target(key, node), note=LOOK)
 
         lanes = enumerate(client.nodes, start=1)
         await asyncio.gather(*(at(client.lane(number), node) for number, node in lanes))

@@ -6,7 +6,7 @@ races with anybody, so what is lost even then is not lost to races.
 """
 
 import asyncio
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import nullcontext
 from itertools import count
 from random import Random
 
@@ -36,16 +36,13 @@ class SetAdd(Workload):
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key, element = rng.choice(self.keys), str(next(self._elements))
-        async with self._alone():
-            reply = await self._get(client, key, rng, intended_s)
-            if reply.shown is not None:
-                await self._put(
-                    client,
-                    key,
-                    rng,
-                    based_on=reply,
-                    payload=payload(elements(reply.shown) | {element}),
-                )
+        async with self._lock or nullcontext():
+            await self._add(client, key, element, rng, intended_s)
 
-    def _alone(self) -> AbstractAsyncContextManager[None]:
-        return nullcontext() if self._lock is None else self._lock
+    async def _add(
+        self, client: LabClient, key: str, element: str, rng: Random, intended_s: float
+    ) -> None:
+        reply = await self._get(client, key, rng, intended_s)
+        if reply.shown is not None:
+            items = elements(reply.shown) | {element}
+            await self._put(client, key, rng, based_on=reply, payload=payload(items))

@@ -11,31 +11,28 @@ from random import Random
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.workloads.clients.lab_client import LabClient
-from chaos.workloads.workload import Memory, Workload
+from chaos.workloads.registers import Registers
 
 
-class Looks(Workload):
+class Looks(Registers):
     """A step of the writer is a write of a key in turn, and the looks at it.
 
     A key has one writer, who asks the same primary every time; so its versions have one order. Its
     stream may be concurrent: a key whose looks are not over is passed over.
     """
 
-    def __init__(
-        self, mode: ConsistencyMode, *, readers: Mapping[str, float], keys: int, name: str = "looks"
-    ) -> None:
+    def __init__(self, mode: ConsistencyMode, *, readers: Mapping[str, float], keys: int) -> None:
         """`readers` has each reading client's delay after the acknowledgement."""
-        super().__init__(name, mode, keys=keys)
+        super().__init__(mode, keys=keys, name="looks")
         self._lags_s = sorted(readers.items(), key=lambda reader: reader[1])
         self._readers: list[tuple[LabClient, float]] = []
         self._written_at: dict[str, str] = {}
-        self._memory = Memory()
         self._rested = list(self.keys)
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         self._readers = [(clients[name], lag_s) for name, lag_s in self._lags_s]
         writer = next(one for name, one in clients.items() if name not in dict(self._lags_s))
-        self._memory.begin(await self._preload(dict.fromkeys(self.keys, writer)))
+        await super().prepare({writer.name: writer})
 
     def locate(self, placements: Mapping[tuple[str, str], Placement]) -> None:
         """Choose the node that writes each key: its primaries, in turn."""
@@ -49,18 +46,7 @@ class Looks(Workload):
         if not self._rested:
             return
         key = self._rested.pop(0)
-        reply = await client.put(
-            self.mode,
-            self.name,
-            self.bucket,
-            key,
-            self._written_at[key],
-            based_on=self._memory.of(client, key),
-            returning=True,
-            intended_s=intended_s,
-        )
-        self._memory.note(client, key, reply)
-        if reply.is_ok:
+        if (await self._overwrite(client, key, self._written_at[key], intended_s)).is_ok:
             await self._look(client, key, rng, client.history.clock_s())
         self._rested.append(key)
 
@@ -70,17 +56,8 @@ class Looks(Workload):
             for reader, lag_s in self._readers:
                 due_s = acknowledged_s + lag_s
                 await asyncio.sleep(due_s - writer.history.clock_s())
-                group.create_task(
-                    _lane(reader, writer).get(
-                        self.mode,
-                        self.name,
-                        self.bucket,
-                        key,
-                        rng.choice(others),
-                        intended_s=due_s,
-                        note=lag_note(lag_s),
-                    )
-                )
+                target, lane = self.target(key, rng.choice(others)), _lane(reader, writer)
+                group.create_task(lane.get(target, intended_s=due_s, note=lag_note(lag_s)))
 
 
 def lag_note(lag_s: float) -> str:

@@ -11,26 +11,20 @@ from typing import Final
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.workloads.clients.lab_client import LabClient
-from chaos.workloads.workload import Memory, Workload
+from chaos.workloads.registers import Registers
 from dynamo.core.receipts import QuorumTrace, Receipt
 
 _TOOK: Final = "took_ms"
 
 
-class Traced(Workload):
+class Traced(Registers):
     """A step reads a key through any node, or writes it through any of its primaries, in turn."""
 
-    def __init__(self, mode: ConsistencyMode, *, keys: int = 40, name: str = "traced") -> None:
+    def __init__(self, mode: ConsistencyMode, *, keys: int = 40) -> None:
         """Of the mode, only `conflicts` matters."""
-        super().__init__(name, mode, keys=keys)
+        super().__init__(mode, keys=keys, name="traced")
         self._primaries: dict[str, tuple[str, ...]] = {}
-        self._memory = Memory()
         self._turns = cycle((key, writes) for writes in (True, False) for key in self.keys)
-
-    async def prepare(self, clients: Mapping[str, LabClient]) -> None:
-        everybody = list(clients.values())
-        writers = {key: everybody[n % len(everybody)] for n, key in enumerate(self.keys)}
-        self._memory.begin(await self._preload(writers))
 
     def locate(self, placements: Mapping[tuple[str, str], Placement]) -> None:
         """Learn the primaries of each key."""
@@ -40,28 +34,12 @@ class Traced(Workload):
         key, writes = next(self._turns)
         receipts: list[Receipt] = []
         if writes:
-            reply = await client.put(
-                self.mode,
-                self.name,
-                self.bucket,
-                key,
-                rng.choice(self._primaries[key]),
-                based_on=self._memory.of(client, key),
-                returning=True,
-                intended_s=intended_s,
-                on_receipt=receipts.append,
-            )
+            node = rng.choice(self._primaries[key])
+            reply = await self._overwrite(client, key, node, intended_s, on_receipt=receipts.append)
         else:
-            reply = await client.get(
-                self.mode,
-                self.name,
-                self.bucket,
-                key,
-                client.draw_node(rng),
-                intended_s=intended_s,
-                on_receipt=receipts.append,
-            )
-        self._memory.note(client, key, reply)
+            target = self.target(key, client.draw_node(rng))
+            reply = await client.get(target, intended_s=intended_s, on_receipt=receipts.append)
+            self._remember(client, key, reply)
         for receipt in receipts:
             account = receipt.write if writes else receipt.read
             if account is not None:

@@ -12,21 +12,15 @@ from random import Random
 from typing import ClassVar, Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Outcome
 from chaos.clusters.observer import ObjectKey
 from chaos.errors import ClusterError
-from chaos.workloads.clients.lab_client import LabClient, Reply
+from chaos.workloads.clients.lab_client import LabClient, Reply, Target
 from dynamo.core.cluster.ring import hash_of
 from dynamo.core.ids import Key, encode_key
 
 PRELOAD: Final = "preload"
 """The note of operations that put objects in place before anything is broken."""
 
-UNKNOWN_MAX: Final = 8
-"""A client reads a key again after this many writes of it with an unknown outcome.
-
-Each of them may have become a sibling, and the store allows 100.
-"""
 
 _PRELOADS_AT_ONCE: Final = 20
 """With fewer, nodes would commit writes one by one, which costs them more."""
@@ -58,6 +52,10 @@ class Workload(ABC):
         """Bucket type, bucket and key of each of its objects."""
         return tuple((self.mode.bucket_type, self.bucket, key) for key in self.keys)
 
+    def target(self, key: str, node: str) -> Target:
+        """The target of a request for one of its keys through a node."""
+        return Target(self.mode, self.name, self.bucket, key, node)
+
     def hash_of(self, key: str) -> int:
         """Where a key is on the ring."""
         names = self.mode.bucket_type, self.bucket, key
@@ -85,8 +83,7 @@ class Workload(ABC):
     async def _get(
         self, client: LabClient, key: str, rng: Random, intended_s: float | None = None
     ) -> Reply:
-        node = client.draw_node(rng)
-        return await client.get(self.mode, self.name, self.bucket, key, node, intended_s=intended_s)
+        return await client.get(self.target(key, client.draw_node(rng)), intended_s=intended_s)
 
     async def _put(
         self,
@@ -97,26 +94,19 @@ class Workload(ABC):
         based_on: Reply | None,
         payload: str = "",
         filler_bytes: int = 0,
-        returning: bool = False,
         intended_s: float | None = None,
     ) -> Reply:
         return await client.put(
-            self.mode,
-            self.name,
-            self.bucket,
-            key,
-            client.draw_node(rng),
+            self.target(key, client.draw_node(rng)),
             based_on=based_on,
             payload=payload,
             filler_bytes=filler_bytes,
-            returning=returning,
             indexed=self.is_indexed,
             intended_s=intended_s,
         )
 
     async def _delete(self, client: LabClient, key: str, rng: Random, *, based_on: Reply) -> Reply:
-        node = client.draw_node(rng)
-        return await client.delete(self.mode, self.name, self.bucket, key, node, based_on=based_on)
+        return await client.delete(self.target(key, client.draw_node(rng)), based_on=based_on)
 
     async def _preload(
         self, writers: Mapping[str, LabClient], payload: str = "", *, returning: bool = True
@@ -136,11 +126,7 @@ class Workload(ABC):
                 for attempt in range(_PRELOAD_TRIES):
                     node = client.nodes[(number + attempt) % len(client.nodes)]
                     reply = await client.put(
-                        self.mode,
-                        self.name,
-                        self.bucket,
-                        key,
-                        node,
+                        self.target(key, node),
                         payload=payload,
                         returning=returning,
                         indexed=self.is_indexed,
@@ -157,37 +143,3 @@ class Workload(ABC):
 def in_turn(keys: Sequence[str], clients: Mapping[str, LabClient]) -> dict[str, LabClient]:
     """A writer for each key; the clients take turns."""
     return dict(zip(keys, cycle(clients.values())))
-
-
-class Memory:
-    """What clients were last shown of each key, to base their next write of it on.
-
-    The lanes of a client share it: they are one program that does several things at a time.
-    """
-
-    def __init__(self) -> None:
-        self._first: Mapping[str, Reply] = {}
-        self._last: dict[tuple[str, str], Reply] = {}
-        self._unknown: dict[tuple[str, str], int] = {}
-
-    def begin(self, shown: Mapping[str, Reply]) -> None:
-        """What all clients know from the start, by key."""
-        self._first = shown
-
-    def of(self, client: LabClient, key: str) -> Reply | None:
-        """What a client was last shown of a key with a context; None if it never was."""
-        return self._last.get((client.base, key)) or self._first.get(key)
-
-    def must_look(self, client: LabClient, key: str) -> bool:
-        """Whether a client has to read a key before it may write it again; see `UNKNOWN_MAX`."""
-        return self._unknown.get((client.base, key), 0) >= UNKNOWN_MAX
-
-    def note(self, client: LabClient, key: str, reply: Reply) -> None:
-        """Remember a reply, if it has a context, and count writes with an unknown outcome."""
-        which = (client.base, key)
-        if reply.outcome is Outcome.INFO:
-            self._unknown[which] = self._unknown.get(which, 0) + 1
-        elif reply.is_ok:
-            self._unknown.pop(which, None)
-        if reply.context is not None:
-            self._last[which] = reply

@@ -42,7 +42,7 @@ class Once(Workload):
             node = client.draw_node(rng)
             async with asyncio.TaskGroup() as group:
                 if self._burst > 1:
-                    client = client.in_bulk(self.mode, self.bucket, node, group)
+                    client = client.in_bulk(self.target("", node), group)
                 await self.write(client, node, self._left, self._burst, intended_s)
         else:
             await self._get(client, rng.choice(self.keys), rng, intended_s)
@@ -58,8 +58,8 @@ class Once(Workload):
         """Have a node write some of these keys, of those that nobody wrote yet."""
 
         async def put(key: str) -> None:
-            where = (self.mode, self.name, self.bucket, key, node)
-            reply = await client.put(*where, filler_bytes=self._filler_bytes, intended_s=intended_s)
+            target = self.target(key, node)
+            reply = await client.put(target, filler_bytes=self._filler_bytes, intended_s=intended_s)
             if reply.is_ok:
                 self.acknowledged.append(key)
 

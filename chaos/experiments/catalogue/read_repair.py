@@ -15,6 +15,7 @@ from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.experiments.trial.run_plan import play
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
+from chaos.workloads.clients.lab_client import Target
 from chaos.workloads.registers import Registers
 
 STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
@@ -77,7 +78,7 @@ class ReadRepair(Experiment):
         stage.say("reading each key once")
         [client, *_] = stage.clients.values()
         for _, bucket, key in stage.placements:
-            await client.get(STRICT, "read once", bucket, key, client.draw_node(stage.rng))
+            await client.get(Target(STRICT, "read once", bucket, key, client.draw_node(stage.rng)))
 
         async def all_mended() -> bool:
             stage.figures[LEFT] = await stage.differing()

@@ -194,16 +194,8 @@ class Load:
     def _give_up(self, stream: Stream, due_s: float) -> None:
         """Record an arrival that could not be sent, as a failed read without a key."""
         self.never_sent += 1
-        workload = stream.workload
         asked = self._history.invoke(
-            stream.client,
-            Action.GET,
-            workload.mode,
-            workload=workload.name,
-            bucket=workload.bucket,
-            key="",
-            node="",
-            intended_s=due_s,
+            stream.client, Action.GET, stream.workload.target("", ""), due_s
         )
         self._history.end(asked, Outcome.FAIL, error=OVERFULL)
 

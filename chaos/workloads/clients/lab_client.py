@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from random import Random
-from typing import Final, Self, cast
+from typing import Any, Final, NamedTuple, Self, TypeVar, cast
 
 import msgspec
 
@@ -24,6 +24,7 @@ from chaos.workloads.clients.bulk import BulkBucket
 from chaos.workloads.clients.redis import RedisClient, Servers
 from dynamo.client.buckets import BucketClient, OnReceipt
 from dynamo.client.client import Client
+from dynamo.client.datatypes.keys import Fetched
 from dynamo.client.errors import Refused, Unavailable
 from dynamo.client.options import PutOptions, ReadOptions, UpdateOptions
 from dynamo.client.sessions import Session
@@ -43,6 +44,27 @@ NEVER_RETURNED: Final = "it had not returned when the load ended"
 
 _ENTRY: Final = ("lab_bin", "all")
 _ERROR_CHARACTERS_MAX: Final = 200
+
+_Result = TypeVar("_Result")
+
+
+class Target(NamedTuple):
+    """A key that a workload requests in a mode, and the node that is asked."""
+
+    mode: ConsistencyMode
+    workload: str
+    bucket: str
+    key: str
+    node: str
+
+
+class _Answer(NamedTuple):
+    """What a successful request is recorded with."""
+
+    status: int = 204
+    shown: tuple[str, ...] | None = None
+    context: Context | None = None
+    shown_deleted: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -118,13 +140,9 @@ class History:
         self,
         client: "LabClient",
         action: Action,
-        mode: ConsistencyMode,
+        target: Target,
+        intended_s: float | None = None,
         *,
-        workload: str,
-        bucket: str,
-        key: str,
-        node: str,
-        intended_s: float | None,
         written: str | None = None,
         based_on: int | None = None,
         note: str = "",
@@ -133,14 +151,14 @@ class History:
         invoked_s = self.clock_s()
         operation = Operation(
             index=self._invoked,
-            workload=workload,
-            mode=mode.name,
+            workload=target.workload,
+            mode=target.mode.name,
             client=client.name,
             side=client.side,
-            node=node,
+            node=target.node,
             action=action,
-            bucket=bucket,
-            key=key,
+            bucket=target.bucket,
+            key=target.key,
             intended_s=invoked_s if intended_s is None else intended_s,
             invoked_s=invoked_s,
             returned_s=invoked_s,
@@ -236,13 +254,11 @@ class LabClient:
         lane.name = f"{self.base}.{number}"
         return lane
 
-    def in_bulk(
-        self, mode: ConsistencyMode, bucket: str, node: str, owner: asyncio.TaskGroup
-    ) -> "LabClient":
+    def in_bulk(self, target: Target, owner: asyncio.TaskGroup) -> "LabClient":
         """The same client for one bucket and node. Its concurrent requests go as bulk requests."""
-        joined = cast("BucketClient", BulkBucket(self._bucket(node, mode, bucket), owner))
-        client = copy.copy(self)
-        client.nodes, client._buckets = (node,), {(node, mode.bucket_type, bucket): joined}
+        joined = cast("BucketClient", BulkBucket(self._bucket(target), owner))
+        client, which = copy.copy(self), (target.node, target.mode.bucket_type, target.bucket)
+        client.nodes, client._buckets = (target.node,), {which: joined}
         return client
 
     def draw_node(self, rng: Random) -> str:
@@ -251,46 +267,29 @@ class LabClient:
 
     async def get(
         self,
-        mode: ConsistencyMode,
-        workload: str,
-        bucket: str,
-        key: str,
-        node: str,
+        target: Target,
         *,
         intended_s: float | None = None,
         note: str = "",
         on_receipt: OnReceipt | None = None,
     ) -> Reply:
-        """Read a key through `node`, with the quorum and the bucket type of `mode`.
+        """Read a key, with the quorum and the bucket type of the target's mode.
 
         `intended_s` is when the request was due; None for now. With `on_receipt` the request waits
         for all replicas, and reports what each did.
         """
-        asked = self.history.invoke(
-            self,
-            Action.GET,
-            mode,
-            workload=workload,
-            bucket=bucket,
-            key=key,
-            node=node,
-            intended_s=intended_s,
-            note=note,
-        )
-        door = self._bucket(node, mode, bucket, on_receipt)
-        if mode.conflicts.is_datatype:
-            return await self._merged(asked, door, mode)
-        options = _read_options(mode)
-        options["session"] = self._session(mode, bucket)
-        return await self._shown(asked, door.get(key, **options))
+        asked = self.history.invoke(self, Action.GET, target, intended_s, note=note)
+        door, options = self._bucket(target, on_receipt), _read_options(target.mode)
+        if target.mode.conflicts.is_datatype:
+            key = door.counter if target.mode.conflicts is Conflicts.COUNTER else door.set
+            work: Awaitable[Fetched[Any]] = key(target.key).get(**options)
+            return await self._record(asked, work, _answer_of_datatype)
+        options["session"] = self._session(target)
+        return await self._record(asked, door.get(target.key, **options), _answer_of_values)
 
     async def add(
         self,
-        mode: ConsistencyMode,
-        workload: str,
-        bucket: str,
-        key: str,
-        node: str,
+        target: Target,
         *,
         intended_s: float | None = None,
         by: int = 1,
@@ -302,39 +301,20 @@ class LabClient:
         An increment with `ttl_s` needs a primary, and shows the sum.
         """
         name = f"{self.name}:{self.history.next_number(self.name)}"
-        asked = self.history.invoke(
-            self,
-            Action.PUT,
-            mode,
-            workload=workload,
-            bucket=bucket,
-            key=key,
-            node=node,
-            intended_s=intended_s,
-            written=name,
-            note=note,
-        )
-        door = self._bucket(node, mode, bucket)
+        asked = self.history.invoke(self, Action.PUT, target, intended_s, written=name, note=note)
+        door, mode, key = self._bucket(target), target.mode, target.key
         how = cast("UpdateOptions", _write_options(mode))
         if mode.conflicts is Conflicts.SET:
-            return await self._done(asked, door.set(key).add(name, **how))
+            return await self._record(asked, door.set(key).add(name, **how))
         if ttl_s is None:
-            return await self._done(asked, door.counter(key).increment(by, **how))
+            return await self._record(asked, door.counter(key).increment(by, **how))
         how |= UpdateOptions(ttl_s=ttl_s, r=mode.r, pw=mode.pw or 1)
-        try:
-            shown = (str(await door.counter(key).increment(by, **how)),)
-        except DynamoError as error:
-            return self._failed(asked, error)
-        self.history.end(asked, Outcome.OK, status=200, shown=shown)
-        return Reply(index=asked.index, outcome=Outcome.OK, shown=shown)
+        work = door.counter(key).increment(by, **how)
+        return await self._record(asked, work, lambda total: _Answer(200, (str(total),)))
 
     async def put(
         self,
-        mode: ConsistencyMode,
-        workload: str,
-        bucket: str,
-        key: str,
-        node: str,
+        target: Target,
         *,
         based_on: Reply | None = None,
         payload: str = "",
@@ -355,25 +335,12 @@ class LabClient:
         asks to be shown what is there after it, with a context for the next write. With `ttl_s`
         the value expires. Queries find it if it is `indexed`. The rest is as for `get`.
         """
-        written = TaggedValue(
-            key=key,
-            client=self.name,
-            number=self.history.next_number(self.name),
-            payload=payload,
-            filler_bytes=filler_bytes,
-        )
+        key, number = target.key, self.history.next_number(self.name)
+        written = TaggedValue(key, self.name, number, payload, filler_bytes)
+        context = based_on.context if based_on else None
+        basis = based_on.index if based_on and context is not None else None
         asked = self.history.invoke(
-            self,
-            Action.PUT,
-            mode,
-            workload=workload,
-            bucket=bucket,
-            key=key,
-            node=node,
-            intended_s=intended_s,
-            written=str(written),
-            based_on=_index(based_on),
-            note=note,
+            self, Action.PUT, target, intended_s, written=str(written), based_on=basis, note=note
         )
         value = Value(
             body=written.body,
@@ -381,30 +348,17 @@ class LabClient:
             meta=written.meta,
             indexes=(_ENTRY,) if indexed else (),
         )
-        context = _context(based_on)
-        door = self._bucket(node, mode, bucket, on_receipt)
-        options = _write_options(mode)
-        options["ttl_s"], options["session"] = ttl_s, self._session(mode, bucket)
+        door, options = self._bucket(target, on_receipt), _write_options(target.mode)
+        options["ttl_s"], options["session"] = ttl_s, self._session(target)
         if returning:
             shows = door.put_returning(
                 key, value, context=context, if_none_match=if_none_match, **options
             )
-            return await self._shown(asked, shows)
+            return await self._record(asked, shows, _answer_of_values)
         stores = door.put(key, value, context=context, if_none_match=if_none_match, **options)
-        return await self._done(asked, stores)
+        return await self._record(asked, stores)
 
-    async def delete(
-        self,
-        mode: ConsistencyMode,
-        workload: str,
-        bucket: str,
-        key: str,
-        node: str,
-        *,
-        based_on: Reply,
-        intended_s: float | None = None,
-        note: str = "",
-    ) -> Reply:
+    async def delete(self, target: Target, *, based_on: Reply) -> Reply:
         """Delete what `based_on` showed.
 
         A context is required. Without one, the history could not tell which values were deleted.
@@ -412,77 +366,36 @@ class LabClient:
         Raises:
             BadRequest: `based_on` gave no context; there was nothing to delete.
         """
+        key, mode = target.key, target.mode
         if based_on.context is None:
             raise BadRequest(f"nothing of {key} was shown that could be deleted")
+        name = f"{key} deleted by {self.name}, {self.history.next_number(self.name)}"
         asked = self.history.invoke(
-            self,
-            Action.DELETE,
-            mode,
-            workload=workload,
-            bucket=bucket,
-            key=key,
-            node=node,
-            intended_s=intended_s,
-            written=f"{key} deleted by {self.name}, {self.history.next_number(self.name)}",
-            based_on=based_on.index,
-            note=note,
+            self, Action.DELETE, target, written=name, based_on=based_on.index
         )
-        work = self._bucket(node, mode, bucket).delete(
-            key,
-            context=based_on.context,
-            r=mode.r,
-            pr=mode.pr or None,
-            w=mode.w,
-            dw=mode.w,
-            pw=mode.pw or None,
-            sloppy_quorum=mode.sloppy,
-            session=self._session(mode, bucket),
-        )
-        return await self._done(asked, work)
+        options: dict[str, Any] = {**_read_options(mode), **_write_options(mode)}
+        options["session"] = self._session(target)
+        work = self._bucket(target).delete(key, context=based_on.context, **options)
+        return await self._record(asked, work)
 
-    async def touch(
-        self,
-        mode: ConsistencyMode,
-        workload: str,
-        bucket: str,
-        key: str,
-        node: str,
-        *,
-        ttl_s: float,
-    ) -> Reply:
+    async def touch(self, target: Target, *, ttl_s: float) -> Reply:
         """Let a value expire `ttl_s` from now. It is recorded with status 404 if there is none."""
-        asked = self.history.invoke(
-            self,
-            Action.GET,
-            mode,
-            workload=workload,
-            bucket=bucket,
-            key=key,
-            node=node,
-            intended_s=None,
-            note=TOUCH,
-        )
+        asked, mode = self.history.invoke(self, Action.GET, target, note=TOUCH), target.mode
         how = cast("UpdateOptions", {**_read_options(mode), **_write_options(mode), "ttl_s": ttl_s})
-        try:
-            is_there = await self._bucket(node, mode, bucket).touch(key, **how)
-        except DynamoError as error:
-            return self._failed(asked, error)
-        self.history.end(asked, Outcome.OK, status=204 if is_there else 404)
-        return Reply(index=asked.index, outcome=Outcome.OK)
+        work = self._bucket(target).touch(target.key, **how)
+        return await self._record(asked, work, lambda is_there: _Answer(204 if is_there else 404))
 
-    async def list_keys(
-        self, mode: ConsistencyMode, bucket: str, node: str, *, query: bool = False
-    ) -> None:
-        """List a bucket, or `query` its indexed keys. A list that fails is not recorded."""
-        door, clock_s = self._bucket(node, mode, bucket), self.history.clock_s
+    async def list_keys(self, target: Target, *, query: bool = False) -> None:
+        """List the target's bucket, or `query` its indexed keys. A failure is not recorded."""
+        door, clock_s = self._bucket(target), self.history.clock_s
         invoked_s = clock_s()
         with suppress(DynamoError):
             listing = partial(door.query, *_ENTRY) if query else door.list_keys
             keys = tuple([key async for key in listing(timeout_s=self.timeout_s)])
             self.history.lists.append(
                 KeyList(
-                    node=node,
-                    bucket=bucket,
+                    node=target.node,
+                    bucket=target.bucket,
                     invoked_s=invoked_s,
                     returned_s=clock_s(),
                     keys=keys,
@@ -490,59 +403,33 @@ class LabClient:
                 )
             )
 
-    def _session(self, mode: ConsistencyMode, bucket: str) -> Session | None:
+    def _session(self, target: Target) -> Session | None:
         """Each lane has one for each bucket, if the mode has tokens."""
-        return self._sessions[self.name, bucket] if mode.token else None
+        return self._sessions[self.name, target.bucket] if target.mode.token else None
 
-    def _bucket(
-        self, node: str, mode: ConsistencyMode, bucket: str, on_receipt: OnReceipt | None = None
-    ) -> BucketClient:
+    def _bucket(self, target: Target, on_receipt: OnReceipt | None = None) -> BucketClient:
+        which = node, bucket_type, bucket = target.node, target.mode.bucket_type, target.bucket
         if on_receipt is not None:
             return self._clients[node].bucket(
-                bucket, bucket_type=mode.bucket_type, on_receipt=on_receipt
+                bucket, bucket_type=bucket_type, on_receipt=on_receipt
             )
-        which = (node, mode.bucket_type, bucket)
         if which not in self._buckets:
-            client = self._clients[node]
-            self._buckets[which] = client.bucket(bucket, bucket_type=mode.bucket_type)
+            self._buckets[which] = self._clients[node].bucket(bucket, bucket_type=bucket_type)
         return self._buckets[which]
 
-    async def _shown(self, asked: Operation, work: Awaitable[Found]) -> Reply:
-        """The reply to a request that shows what is there."""
+    async def _record(
+        self,
+        asked: Operation,
+        work: Awaitable[_Result],
+        interpret: Callable[[_Result], _Answer] = lambda _: _Answer(),
+    ) -> Reply:
+        """Wait for a request, and record how it ended."""
         try:
-            found = await work
+            status, shown, context, is_deleted = interpret(await work)
         except DynamoError as error:
             return self._failed(asked, error)
-        shown = tuple(text_of(one.body, one.content_type, one.meta) for one in found.values)
-        # A context without a value, or beside a tombstone, covers a delete.
-        is_deleted = found.context is not None and (
-            not shown or len(found.siblings) > len(found.values)
-        )
-        self.history.end(
-            asked, Outcome.OK, status=_status_of(found), shown=shown, shown_deleted=is_deleted
-        )
-        return Reply(index=asked.index, outcome=Outcome.OK, shown=shown, context=found.context)
-
-    async def _merged(self, asked: Operation, door: BucketClient, mode: ConsistencyMode) -> Reply:
-        """The reply to a read of a data type: the number of a counter, or the members of a set."""
-        key = door.counter if mode.conflicts is Conflicts.COUNTER else door.set
-        try:
-            found = await key(asked.key).get(**_read_options(mode))
-        except DynamoError as error:
-            return self._failed(asked, error)
-        value = found.value
-        shown = (str(value),) if isinstance(value, int) else tuple(sorted(value))
-        self.history.end(asked, Outcome.OK, status=200 if found.exists else 404, shown=shown)
-        return Reply(index=asked.index, outcome=Outcome.OK, shown=shown)
-
-    async def _done(self, asked: Operation, work: Awaitable[object]) -> Reply:
-        """The reply to a request that shows nothing."""
-        try:
-            await work
-        except DynamoError as error:
-            return self._failed(asked, error)
-        self.history.end(asked, Outcome.OK, status=204)
-        return Reply(index=asked.index, outcome=Outcome.OK)
+        self.history.end(asked, Outcome.OK, status=status, shown=shown, shown_deleted=is_deleted)
+        return Reply(index=asked.index, outcome=Outcome.OK, shown=shown, context=context)
 
     def _failed(self, asked: Operation, error: DynamoError) -> Reply:
         if isinstance(error, BadRequest) and not isinstance(error, Refused):
@@ -568,18 +455,17 @@ def _write_options(mode: ConsistencyMode) -> PutOptions:
     return {"w": mode.w, "dw": mode.w, "pw": mode.pw or None, "sloppy_quorum": mode.sloppy}
 
 
-def _context(reply: Reply | None) -> Context | None:
-    return None if reply is None else reply.context
+def _answer_of_values(found: Found) -> _Answer:
+    shown = tuple(text_of(one.body, one.content_type, one.meta) for one in found.values)
+    # A context without a value, or beside a tombstone, covers a delete.
+    is_deleted = found.context is not None and (not shown or len(found.siblings) > len(shown))
+    return _Answer({0: 404, 1: 200}.get(len(found.siblings), 300), shown, found.context, is_deleted)
 
 
-def _index(reply: Reply | None) -> int | None:
-    return None if reply is None or reply.context is None else reply.index
-
-
-def _status_of(found: Found) -> int:
-    if not found.siblings:
-        return 404
-    return 200 if len(found.siblings) == 1 else 300
+def _answer_of_datatype(found: Fetched[Any]) -> _Answer:
+    """Shows the number of a counter, or the members of a set."""
+    shown = (str(found.value),) if isinstance(found.value, int) else tuple(sorted(found.value))
+    return _Answer(200 if found.exists else 404, shown)
 
 
 def _status(error: DynamoError) -> int | None:

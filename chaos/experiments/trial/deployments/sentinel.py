@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Operation
+from chaos.checkers.recordings.recording import Action, Operation
 from chaos.clusters.host.ports import HOST, free_ports
 from chaos.clusters.host.waiting import until
 from chaos.clusters.observer import ObjectKey
@@ -25,7 +25,7 @@ from chaos.errors import ClusterError, SettingError
 from chaos.experiments.trial.deployments.deployment import ProxiedDeployment, Wiring
 from chaos.experiments.trial.plan import ClientPlan
 from chaos.faults.links import Link, all_links
-from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.clients.lab_client import History, LabClient, Target
 from chaos.workloads.clients.redis import MASTER_NAME, CommandError, RedisClient, Servers, Word
 from chaos.workloads.logins import command
 from dynamo.core.ids import Address, NodeId
@@ -177,5 +177,5 @@ class RedisWithSentinel(ProxiedDeployment):
         servers = self._servers({name: Address(HOST, port) for name, port in self._own.items()})
         async with LabClient("reader", "roaming", {}, history, timeout_s, redis=servers) as client:
             for (_, bucket, key), mode in places.items():
-                await command(client, mode, "last reads", bucket, None, "GET", key)
+                await command(client, Action.GET, Target(mode, "last reads", bucket, key, ""))
         return history.operations()

@@ -20,9 +20,9 @@ from chaos.workloads.clients.lab_client import History, LabClient
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.elements import cart_outcome, elements, set_outcome
 from chaos.workloads.multi_key import LongLists
-from chaos.workloads.registers import Registers
+from chaos.workloads.registers import UNKNOWN_MAX, Registers
 from chaos.workloads.set_add import SetAdd
-from chaos.workloads.workload import PRELOAD, UNKNOWN_MAX, Workload
+from chaos.workloads.workload import PRELOAD, Workload
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Key, encode_key
 from dynamo.node.extensions.coverage.scans import PAGE_KEYS
