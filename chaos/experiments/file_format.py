@@ -1,15 +1,16 @@
 """The schema of a user's experiment file, and its validation with error messages. No IO."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from itertools import combinations
-from typing import Annotated, Any, Final, Literal, TypeVar, get_args
+from typing import Annotated, Any, Final, TypeVar, get_args
 
 import msgspec
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
-from chaos.checkers.recordings.modes import ConsistencyMode, N
+from chaos.checkers.recordings.modes import STRICT, Conflicts, ConsistencyMode, N
 from chaos.errors import SettingError
-from chaos.faults.fault import Fault
+from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import Scope
 from dynamo.core.typos import suspected_name
 
@@ -48,27 +49,79 @@ expect = { stale_max = 0, lost_max = 0 }
 """
 
 _TABLES_MAX: Final = 20
+_BATCH_KEYS: Final = 5
+
+_VALUES: Final = ("siblings", "lww")
+WORKLOADS: Final[Mapping[str, tuple[str, ...]]] = {
+    **dict.fromkeys(("registers", "deletes", "batches"), _VALUES),
+    **dict.fromkeys(("write-once", "lists", "long-lists"), ("siblings",)),
+    "updates": ("counter", "set"),
+    **dict.fromkeys(("sessions", "counters", "locks", "leases"), ("redis",)),
+}
+"""The `conflicts` that each workload works with."""
+
+_CHOICES: Final[Mapping[str, Collection[str]]] = {
+    "workload": WORKLOADS,
+    "trigger": ("any", "acknowledgement", "checkpoint"),
+    "conflicts": tuple(Conflicts),
+    "meets": ("siblings", "hint", "repair", "unmet-quorum"),
+    "report": ("costs", "availability", "stale-reads", "phases"),
+}
+"""The words that these keys take."""
 
 _Count = Annotated[int, Meta(ge=1, le=12, description="a whole number from 1 to 12")]
 _PrimaryCount = Annotated[int, Meta(ge=0, le=12, description="a whole number from 0 to 12")]
 _Percent = Annotated[float, Meta(ge=0, le=100, description="a number from 0 to 100, without %")]
+_Seconds = Annotated[float, Meta(ge=0, le=600, description="seconds from 0 to 600")]
+_Switch = Annotated[bool, Meta(description="true or false")]
+_Text = Annotated[str, Meta(max_length=1000, description="a text of up to 1000 letters")]
+_Nodes = Annotated[tuple[str, ...], Meta(description='a list such as ["n1", "n2"]')]
+_Words = Annotated[tuple[str, ...], Meta(description="a list of words in quotes")]
 _Table = TypeVar("_Table", bound=Struct)
 
 
 class Load(Struct, frozen=True):
-    """The table `[load]`: the requests that are sent with each quorum setting."""
+    """The table `[load]`, or a quorum's own `load`: the requests that are sent with a quorum."""
 
+    workload: _Text = "registers"
     rate_hz: Annotated[float, Meta(ge=1, le=1000, description="a number from 1 to 1000")] = 25
     keys: Annotated[int, Meta(ge=1, le=1000, description="a whole number from 1 to 1000")] = 40
     read_fraction: Annotated[float, Meta(ge=0, lt=1, description="from 0 to below 1")] = 0.5
+    burst: _Count = 1
+    preloaded: Annotated[int, Meta(ge=0, le=1000, description="a whole number from 0 to 1000")] = 0
+    filler_bytes: Annotated[int, Meta(ge=0, le=10**6, description="from 0 to 1000000")] = 0
+
+    @property
+    def options(self) -> dict[str, Any]:
+        """The arguments of its workload."""
+        own = {"registers": ["read_fraction"], "write-once": ["burst", "preloaded", "filler_bytes"]}
+        return {name: getattr(self, name) for name in ["keys", *own.get(self.workload, [])]}
 
 
 class FaultTable(Struct, frozen=True):
     """A `[[faults]]` table: one fault. `at_s` counts from the end of the fault-free phase."""
 
     fault: Annotated[str, Meta(description='a text such as "split n1,n2 n3,n4,n5"')]
-    at_s: Annotated[float, Meta(ge=0, le=600, description="seconds from 0 to 600")] = 0
-    lasts_s: Annotated[float, Meta(ge=0.1, le=600, description="seconds from 0.1 to 600")] = 6
+    at_s: _Seconds = 0
+    lasts_s: _Seconds = 6
+    trigger: _Text = "any"
+
+
+class NodeSettings(Struct, frozen=True, omit_defaults=True):
+    """The table `[settings]`: settings of every node, with the lab's defaults."""
+
+    read_repair: _Switch = True
+    anti_entropy: _Switch = True
+    replica_timeout_s: Annotated[float, Meta(ge=0.1, le=1, description="from 0.1 to 1")] = 0.5
+
+
+class MembersTable(Struct, frozen=True):
+    """The table `[members]`: an operator's change. The last `joining` nodes begin outside."""
+
+    joining: _PrimaryCount = 0
+    leaving: _Nodes = ()
+    through: _Text = "n1"
+    before_faults: _Switch = False
 
 
 class Limits(Struct, frozen=True):
@@ -99,19 +152,16 @@ class Quorum(Struct, frozen=True):
     pr: _PrimaryCount = 0
     pw: _PrimaryCount = 0
     n: _Count = N
-    sloppy: Annotated[bool, Meta(description="true or false")] = True
-    conflicts: Annotated[Literal["siblings", "lww"], Meta(description='"siblings" or "lww"')] = (
-        "siblings"
-    )
+    sloppy: _Switch = True
+    token: _Switch = False
+    conflicts: _Text = "siblings"
+    load: tuple[Load, ...] = ()
     expect: Limits = Limits()
 
     @property
     def mode(self) -> ConsistencyMode:
         """These settings as the `ConsistencyMode` that the lab's clients take."""
-        counts = {"r": self.r, "w": self.w, "pr": self.pr, "pw": self.pw, "n": self.n}
-        return msgspec.convert(
-            {**counts, "sloppy": self.sloppy, "conflicts": self.conflicts}, ConsistencyMode
-        )
+        return msgspec.convert(self, ConsistencyMode, from_attributes=True)
 
 
 class ExperimentFile(Struct, frozen=True):
@@ -121,6 +171,23 @@ class ExperimentFile(Struct, frozen=True):
     quorums: tuple[Quorum, ...]
     nodes: Annotated[int, Meta(ge=N, le=12, description=f"a whole number from {N} to 12")] = 5
     load: Load = Load()
+    settings: NodeSettings = NodeSettings()
+    members: MembersTable = MembersTable()
+    clients: _Nodes = ()
+    before_s: _Seconds = 2.0
+    after_s: _Seconds = 1.5
+    each_cut: _Switch = False
+    title: _Text = ""
+    hypothesis: _Text = ""
+    must_hold: _Text = ""
+    predicted: _Text = ""
+    meets: _Words = ()
+    report: _Words = ("costs", "availability")
+
+    @property
+    def member_names(self) -> tuple[str, ...]:
+        """The nodes that are members from the start."""
+        return self.names[: max(0, self.nodes - self.members.joining)]
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -137,6 +204,8 @@ _PLACES: Final[Mapping[type[Struct], str]] = {
     Load: "in [load]",
     FaultTable: "in [[faults]]",
     Quorum: "in [[quorums]]",
+    NodeSettings: "in [settings]",
+    MembersTable: "in [members]",
     Limits: "in expect = { ... } of [[quorums]]",
 }
 
@@ -151,6 +220,17 @@ def checked(tables: Mapping[str, object]) -> ExperimentFile:
             raise SettingError(f"[[faults]] number {number}: {error}") from None
         if fault.has_no_effect:
             raise SettingError(f"[[faults]] number {number}: `{fault}` breaks nothing")
+        if timed.trigger != "any" and fault.kind != "kill":
+            raise SettingError(f"[[faults]] number {number}: only a kill has a trigger")
+    try:
+        parse_groups(file.clients, file.names)
+    except SettingError as error:
+        raise SettingError(f"clients: {error}") from None
+    staying = {*file.member_names} ^ {*file.members.leaving}
+    if not staying <= {*file.member_names}:
+        raise SettingError(f"[members]: only members can leave: {', '.join(file.member_names)}")
+    if len(staying) < N or file.members.through not in staying:
+        raise SettingError(f"[members]: {N} members must stay, and `through` must be one of them")
     for (first, a), (second, b) in combinations(enumerate(file.faults, start=1), 2):
         one, other = file.spec(a), file.spec(b)
         is_at_once = a.at_s < b.at_s + b.lasts_s and b.at_s < a.at_s + a.lasts_s
@@ -163,25 +243,48 @@ def checked(tables: Mapping[str, object]) -> ExperimentFile:
     modes = [quorum.mode for quorum in file.quorums]
     for index, quorum in enumerate(file.quorums):
         repeats = modes.index(quorum.mode) < index and f"{quorum.mode.name} is there twice"
-        if mistake := _mistake_in(quorum, file) or repeats:
+        if mistake := _mistake_in(quorum, file, len(staying)) or repeats:
             raise SettingError(f"[[quorums]] number {index + 1}: {mistake}")
     return file
 
 
-def _mistake_in(quorum: Quorum, file: ExperimentFile) -> str:
-    if quorum.n > file.nodes:
-        return f"n is {quorum.n}, but there are only {file.nodes} nodes"
-    if quorum.n != N and quorum.conflicts == "lww":
-        return f'with conflicts = "lww", n must be {N}'
+def _mistake_in(quorum: Quorum, file: ExperimentFile, nodes: int) -> str:
+    loads, conflicts = quorum.load or (file.load,), f'with conflicts = "{quorum.conflicts}"'
+    if quorum.n > nodes:
+        return f"n is {quorum.n}, but there are only {nodes} nodes"
+    if quorum.conflicts != "siblings" and (quorum.n != N or quorum.token):
+        return f"{conflicts}, n must be {N}, and token false"
     for name in ("r", "w", "pr", "pw"):
         if getattr(quorum, name) > quorum.n:
             return f"{name} is {getattr(quorum, name)}, but a key has only n = {quorum.n} replicas"
     for name, (least, most) in quorum.expect.ranges().items():
         if least > most:
             return f"{name}_min is above {name}_max"
-        if name == "stale" and not file.load.read_fraction:
+        if name != "refused" and quorum.conflicts not in _VALUES:
+            return f"{conflicts}, only refusals are counted; the lab's rules check the rest"
+        if name == "stale" and not any(load.read_fraction for load in loads):
             return "no read can be stale, since read_fraction is 0"
-    return ""
+    if len({load.workload for load in loads}) < len(loads):
+        return "a workload is there twice"
+    return next(filter(None, (_mistake_in_load(load, quorum) for load in loads)), "")
+
+
+def _mistake_in_load(load: Load, quorum: Quorum) -> str:
+    name, allowed = f'the workload "{load.workload}"', WORKLOADS[load.workload]
+    if quorum.conflicts not in allowed:
+        return f"{name} needs conflicts = {_either(allowed)}"
+    # These requests name no quorum, so they get that of their bucket type.
+    has_own_quorum = quorum.conflicts != "redis" and not load.workload.endswith("lists")
+    if not has_own_quorum and replace(quorum.mode, conflicts=Conflicts.SIBLINGS) != STRICT:
+        return f"{name} needs r = 2, w = 2 and sloppy = false, without n, pr, pw or token"
+    if load.workload == "batches" and load.keys < _BATCH_KEYS:
+        return f"{name} needs at least {_BATCH_KEYS} keys"
+    unused = replace(load, **Load(load.workload).options) != Load(load.workload, load.rate_hz)
+    return f"{name} takes only rate_hz, {', '.join(load.options)}" if unused else ""
+
+
+def _either(words: Collection[str]) -> str:
+    return " or ".join(f'"{word}"' for word in words)
 
 
 def _converted(cls: type[_Table], table: object, where: str) -> _Table:
@@ -207,14 +310,21 @@ def _value(kind: Any, value: object, where: str, key: str) -> object:  # noqa: A
     if inner in _PLACES:
         tables = value if isinstance(value, list) else [value]
         if not 1 <= len(tables) <= _TABLES_MAX:
-            raise SettingError(f"write from 1 to {_TABLES_MAX} tables [[{key}]]")
+            raise SettingError(f"{where}write from 1 to {_TABLES_MAX} tables [[{key}]]")
         numbered = enumerate(tables, start=1)
-        return tuple(_converted(inner, one, f"[[{key}]] number {at}: ") for at, one in numbered)
+        return tuple(
+            _converted(inner, one, f"{where}[[{key}]] number {at}: ") for at, one in numbered
+        )
     try:
-        return msgspec.convert(value, kind)
+        converted = msgspec.convert(value, kind)
+        words = converted if isinstance(converted, tuple) else [converted]
+        if key not in _CHOICES or {*words} <= {*_CHOICES[key]}:
+            return converted
+        wanted = _either(_CHOICES[key])
     except msgspec.ValidationError:
-        shown = f"the text {value!r}" if isinstance(value, str) else str(value).lower()
-        raise SettingError(f"{where}{key} is {shown:.50}, but must be {meta.description}") from None
+        wanted = meta.description
+    shown = f"the text {value!r}" if isinstance(value, str) else str(value).lower()
+    raise SettingError(f"{where}{key} is {shown:.50}, but must be {wanted}")
 
 
 def _unknown_key_hint(key: str, cls: type[Struct]) -> str:

@@ -1,28 +1,50 @@
-"""Builds an experiment from a user's file. The texts of its report are generated from the file."""
+"""Builds an experiment from a file. Texts of its report that the file lacks are generated."""
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from string import ascii_uppercase
 from typing import ClassVar, Final
 
-from chaos.checkers.findings import Finding, Findings, Table, collect_findings, observe
-from chaos.checkers.outcomes import Rule
-from chaos.checkers.recordings.recording import Outcome, Recording, Trial
+import msgspec
+
+from chaos.checkers.findings import Finding, Table, observe
+from chaos.checkers.outcomes import Rule, RuleOutcome
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window, broken, noticed
 from chaos.checkers.rules import lost_writes
 from chaos.checkers.rules.last_write_wins import lost_updates
 from chaos.checkers.rules.staleness import read_checks, within
 from chaos.checkers.support.messages import listed
-from chaos.experiments.experiment import Experiment
+from chaos.checkers.support.missed_writes import acknowledged
+from chaos.checkers.support.objects import part
+from chaos.clusters.cluster import OLD_DISKS_REFUSED
+from chaos.experiments.experiment import Expectation, Experiment, each_trial
 from chaos.experiments.file_format import ExperimentFile, FaultTable, Quorum
 from chaos.experiments.measurements.availability import TAIL_S, as_the_ring_says
-from chaos.experiments.trial.plan import TrialPlan, crew, in_each
+from chaos.experiments.measurements.moves import by_phase, what_clients_saw
+from chaos.experiments.measurements.partitions import stale_by_side
+from chaos.experiments.trial.plan import (
+    PARTITIONS,
+    LoadSpec,
+    MembershipChange,
+    TrialPlan,
+    crew,
+)
+from chaos.faults.fault import parse_groups
 from chaos.faults.kinds import Scope, kinds_in
-from chaos.faults.links import preferred
-from chaos.faults.schedule import ScheduledFault
+from chaos.faults.links import PAST, CutKind, preferred
+from chaos.faults.schedule import KillTrigger, ScheduledFault
 from chaos.report.words import percent
+from chaos.workloads.counters import Tallies
+from chaos.workloads.deletes import Deletes
+from chaos.workloads.multi_key import Batches, Lists, LongLists
+from chaos.workloads.redis_clients import RedisClients
 from chaos.workloads.registers import Registers
+from chaos.workloads.workload import Workload
+from chaos.workloads.write_once import Once
 
 _PREDICTABLE_KINDS: Final = frozenset({*kinds_in(Scope.CUT), "kill", "pause"})
 _MEASURES: Final = {
@@ -31,16 +53,31 @@ _MEASURES: Final = {
     "lost": "acknowledged writes are lost",
 }
 _SUBJECTS: Final = {"refused": "request", "stale": "read", "lost": "acknowledged write"}
+_WORKLOADS: Final[Mapping[str, Callable[..., Workload]]] = {
+    "registers": Registers,
+    "deletes": Deletes,
+    "batches": Batches,
+    "write-once": Once,
+    "lists": Lists,
+    "long-lists": partial(LongLists, partitions=PARTITIONS),
+    "updates": Tallies,
+    **{
+        name: partial(RedisClients, name=name)
+        for name in ("sessions", "counters", "locks", "leases")
+    },
+}
+
+OLD_DISK: Final = Rule("a node does not run on an old disk")
 
 
 class FromFile(Experiment):
-    """One trial with the faults and quorums of a file.
+    """A trial with the faults and quorums of a file, or one for each way to cut links.
 
     If all faults begin and end together, and are splits, cuts, kills or pauses, their duration
     counts from when the nodes have noticed them.
 
     Attributes:
-        path: the file's path, as the user gave it.
+        path: the file's path, as the user gave it; "" for a file of the catalogue.
         text: the file's content, which is saved with each run.
     """
 
@@ -54,79 +91,124 @@ class FromFile(Experiment):
 
     @property
     def command(self) -> str:
-        return f"dynamo chaos run {shlex.quote(self.path)}"
+        return f"dynamo chaos run {shlex.quote(self.path or self.name)}"
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        file, load = self.file, self.file.load
+        if self.file.each_cut:
+            return tuple(self._plan(cut, f"links {PAST[CutKind(cut)]}", cut) for cut in cuts)
+        title = "; ".join(str(self.file.spec(timed)) for timed in self.file.faults)
+        return (self._plan("faults", title, preferred(cuts)),)
+
+    def _plan(self, name: str, title: str, how: str) -> TrialPlan:
+        file, members = self.file, self.file.members
         specs = [file.spec(timed) for timed in file.faults]
-        splits = [fault for fault in specs if fault.kind == "split"]
-        sides = dict(zip(ascii_uppercase, splits[0].groups, strict=False)) if splits else {}
-        sides = sides or {"all": file.names}
+        splits = [fault.groups for fault in specs if fault.kind == "split"] or [(file.names,)]
+        groups = [*map(tuple, parse_groups(file.clients, file.names) or splits[0])]
+        sides = dict(zip(ascii_uppercase if groups[1:] else ["all"], groups, strict=False))
         # An application's clients would fail over. The lab's clients do not, so they avoid the
-        # nodes that will be killed or paused.
+        # nodes that will be killed or paused, or leave.
         down = {node for fault in specs if fault.scope is Scope.PROCESS for node in fault.nodes}
-        clients = crew({side: [n for n in of if n not in down] or of for side, of in sides.items()})
-        how = preferred(cuts)
-        modes = [quorum.mode for quorum in file.quorums]
-        plan = TrialPlan(
-            name="faults",
-            title="; ".join(map(str, specs)),
+        down = set() if file.clients else down.union(members.leaving)
+        change = MembershipChange(
+            through=members.through,
+            join=file.names[len(file.member_names) :],
+            leave=members.leaving,
+            is_first=members.before_faults,
+        )
+        return TrialPlan(
+            name=name,
+            title=title,
             nodes=file.names,
             sides=sides,
-            clients=clients,
-            load=in_each(
-                modes, Registers, load.rate_hz, keys=load.keys, read_fraction=load.read_fraction
-            ),
+            clients=crew({s: [n for n in of if n not in down] or of for s, of in sides.items()}),
+            node=msgspec.to_builtins(file.settings),
+            load=[
+                LoadSpec(
+                    workload=_WORKLOADS[one.workload],
+                    mode=quorum.mode,
+                    rate_hz=one.rate_hz,
+                    options=one.options,
+                )
+                for quorum in file.quorums
+                for one in quorum.load or [file.load]
+            ],
             faults=[
                 ScheduledFault(
-                    replace(fault, how=how)
-                    if fault.scope is Scope.CUT and not fault.how
-                    else fault,
+                    replace(fault, how=fault.how or how) if fault.scope is Scope.CUT else fault,
                     timed.lasts_s,
                     at_s=timed.at_s,
-                    after_detection=_is_predictable(file),
+                    after_detection=_is_noticeable(file),
+                    trigger=KillTrigger[timed.trigger.upper()],
                 )
                 for timed, fault in zip(file.faults, specs, strict=True)
             ],
-        )
-        return (plan,)
-
-    def conclude(self, recording: Recording) -> Findings:
-        [trial] = recording.trials
-        found = [*_as_expected(trial, self.file.quorums)]
-        return collect_findings(
-            [*found, as_the_ring_says([trial])] if _is_predictable(self.file) else found
+            change=change if _changes_members(file) else None,
+            calm_s=file.before_s,
+            after_s=file.after_s,
         )
 
 
-def experiment_of(file: ExperimentFile, *, name: str, path: str, text: str) -> FromFile:
+def experiment_of(
+    file: ExperimentFile, *, name: str, number: str = "", path: str = "", text: str = ""
+) -> FromFile:
     """Build the experiment that a validated file describes."""
-    sentences = [file.spec(timed).sentence for timed in file.faults]
+    faults = [file.spec(timed) for timed in file.faults]
     expected = [
-        _expectation(quorum, measure)
-        for quorum in file.quorums
-        for measure in quorum.expect.ranges()
+        _expectation(one, measure) for one in file.quorums for measure in one.expect.ranges()
     ]
-    captions = {
-        "id": name,
-        "name": name,
-        "title": "; ".join(dict.fromkeys(sentences)),
-        "hypothesis": " ".join(f"W{one[1:]}." for one in expected) or "The file expects nothing.",
-        "faults": " ".join(_caption(file, timed) for timed in file.faults),
+    is_predictable = _is_noticeable(file) and not _changes_members(file)
+    expectations: dict[Expectation, object] = {
+        each_trial(partial(_as_expected, quorums=file.quorums)): "costs" in file.report or expected,
+        as_the_ring_says: "availability" in file.report and is_predictable,
+        stale_by_side: "stale-reads" in file.report and is_predictable,
+        what_clients_saw: _changes_members(file),
+        by_phase: "phases" in file.report and not _changes_members(file),
     }
-    if _is_predictable(file):
-        captions["predicted"] = "Which requests are answered follows from where their keys are."
-    made = type("FromFile", (FromFile,), {**captions, "file": file, "path": path, "text": text})
-    experiment: FromFile = made()
+    made = {
+        "id": number or name,
+        "name": name,
+        "title": "; ".join(dict.fromkeys(fault.sentence for fault in faults)),
+        "hypothesis": " ".join(f"W{one[1:]}." for one in expected) or "The file expects nothing.",
+        "faults": " ".join(
+            [*(_caption(file, one) for one in file.faults), *_describe_change(file)]
+        ),
+        "expect": [expectation for expectation, is_wanted in expectations.items() if is_wanted],
+        "safety": [check_old_disk_refused] * any(fault.kind == "old-disk" for fault in faults),
+    }
+    if as_the_ring_says in made["expect"]:
+        made["predicted"] = "Which requests are answered follows from where their keys are."
+    given = ("title", "hypothesis", "must_hold", "predicted", "meets")
+    made |= {key: getattr(file, key) for key in given if getattr(file, key)}
+    fields = {**made, "file": file, "path": path, "text": text}
+    experiment: FromFile = type("FromFile", (FromFile,), fields)()
     return experiment
+
+
+def check_old_disk_refused(trial: Trial) -> RuleOutcome:
+    """Whether the node exited on its old disk."""
+    refusals = trial.head.figures.get(OLD_DISKS_REFUSED)
+    return OLD_DISK.judge(trial, numbers={"refusals": refusals}, holds=refusals != 0)
+
+
+def _changes_members(file: ExperimentFile) -> bool:
+    return bool(file.members.joining or file.members.leaving)
+
+
+def _describe_change(file: ExperimentFile) -> list[str]:
+    changes = {"join": file.names[len(file.member_names) :], "leave": file.members.leaving}
+    when = "Just before the faults" if file.members.before_faults else "Meanwhile"
+    clauses = [f"{listed(nodes)} {verb}" for verb, nodes in changes.items() if nodes]
+    return [f"{when}, an operator lets {listed(clauses)}."] if clauses else []
 
 
 def _caption(file: ExperimentFile, timed: FaultTable) -> str:
     after = f"After {timed.at_s:g} s, for" if timed.at_s else "For"
-    return f"{after} {timed.lasts_s:g} s, {file.spec(timed).sentence}."
+    lasts = f"{timed.lasts_s:g} s" if timed.lasts_s else "a moment"
+    trigger = KillTrigger[timed.trigger.upper()]
+    return f"{after} {lasts}, {file.spec(timed).sentence}{trigger}."
 
 
-def _is_predictable(file: ExperimentFile) -> bool:
+def _is_noticeable(file: ExperimentFile) -> bool:
     times = {(timed.at_s, timed.lasts_s) for timed in file.faults}
     faults = [file.spec(timed) for timed in file.faults]
     hows = {fault.how for fault in faults if fault.scope is Scope.CUT}
@@ -164,14 +246,15 @@ def _measured(
     trial: Trial, window: Window, quorums: Sequence[Quorum]
 ) -> list[dict[str, list[bool]]]:
     """For each quorum setting, a flag per request: was it refused, a stale read, a lost write?"""
-    reads = within(read_checks(trial.operations, trial.head.modes), *window)
+    values = part(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
+    reads = within(read_checks(values, trial.head.modes), *window)
     lost = lost_writes.lost(trial).union(*lost_updates(trial).by_place.values())
-    acknowledged = [op for op in trial.operations if op.is_write and op.outcome is Outcome.OK]
+    acked = acknowledged(values)
     return [
         {
             "refused": [not op.is_answered for op in window.of(trial) if op.mode == mode],
             "stale": [read.is_stale for read in reads if read.mode == mode],
-            "lost": [op.index in lost for op in acknowledged if op.mode == mode],
+            "lost": [op.index in lost for op in acked if op.mode == mode],
         }
         for mode in (quorum.mode.name for quorum in quorums)
     ]

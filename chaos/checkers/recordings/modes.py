@@ -106,3 +106,8 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
     def slug(self) -> str:
         """The name as part of a bucket's name, e.g. `strict-2-2`."""
         return self.name.replace(" ", "-").replace("/", "-").replace("=", "").lower()
+
+
+STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
+SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+SLOPPY_ONE: Final = ConsistencyMode(r=1, w=1, sloppy=True)

@@ -13,9 +13,9 @@ from chaos.checkers.support.counters import MENDED, READ_REPAIRS, rise
 RULE: Final = Rule("the run reached the situations that it tests", "trial")
 
 SIBLINGS: Final = "siblings"
-HINT: Final = "a hint"
-REPAIR: Final = "a repair"
-UNMET: Final = "a request that failed its quorum"
+HINT: Final = "hint"
+REPAIR: Final = "repair"
+UNMET: Final = "unmet-quorum"
 
 
 _MET: Final[Mapping[str, Callable[[Trial], bool]]] = {
@@ -27,7 +27,9 @@ _MET: Final[Mapping[str, Callable[[Trial], bool]]] = {
 
 
 def check(trials: Sequence[Trial], meets: Collection[str]) -> RuleOutcome:
-    """Look for each situation in `meets` in all trials together."""
-    numbers = {f"trials with {what}": sum(map(_MET[what], trials)) for what in meets}
-    unknown = [f"there were no {name}" for name, count in numbers.items() if not count]
+    """Look for each situation in `meets` in all trials, and count the trials that had it."""
+    numbers = {what: sum(map(_MET[what], trials)) for what in meets}
+    unknown = [
+        f"no trial had the situation “{name}”" for name, count in numbers.items() if not count
+    ]
     return RULE.judge(None, len(trials), numbers, unknown=unknown)

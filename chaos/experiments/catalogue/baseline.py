@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from chaos.checkers.findings import Finding, Measurement, Table, observe
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Action, Trial
 from chaos.experiments.experiment import Experiment, all_trials
 from chaos.experiments.measurements.availability import quantile_ms
@@ -13,8 +13,6 @@ from chaos.workloads.bulk import Bulk
 from chaos.workloads.claims import Claims
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
-
-QUORUM = ConsistencyMode(r=2, w=2, sloppy=True)
 
 MESH, DIRECT = "mesh", "direct"
 
@@ -71,12 +69,12 @@ class Baseline(Experiment):
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         load = (
-            *in_each([QUORUM], Registers, 100, keys=50),
-            *in_each([QUORUM], SetAdd, 10, keys=5),
-            *in_each([QUORUM], Claims, 20),
+            *in_each([SLOPPY], Registers, 100, keys=50),
+            *in_each([SLOPPY], SetAdd, 10, keys=5),
+            *in_each([SLOPPY], Claims, 20),
         )
         # A store that loses one write in some hundred is found only with thousands of writes.
-        bulk = in_each([QUORUM], Bulk, 5)
+        bulk = in_each([SLOPPY], Bulk, 5)
         return tuple(
             TrialPlan(
                 name=name,

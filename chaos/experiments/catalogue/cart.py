@@ -5,12 +5,12 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.findings import Finding, Lanes, measure, observe
 from chaos.checkers.outcomes import Breach, Rule
-from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, STRICT, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import broken
 from chaos.checkers.support.messages import at, told
 from chaos.checkers.support.objects import by_object
-from chaos.experiments.catalogue.half_split import halves
+from chaos.experiments.catalogue.halves import plan_half_split
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.additions import called, left, lost_figure
 from chaos.experiments.measurements.availability import availability
@@ -21,8 +21,6 @@ from chaos.report.words import percent
 from chaos.workloads.cart import Cart
 from chaos.workloads.elements import cart_outcome
 
-SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
-STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
 LAST: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
 
 RATE_HZ: Final = 40.0
@@ -108,7 +106,7 @@ class CartSplit(Experiment):
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         load = in_each((SLOPPY, STRICT, LAST), Cart, RATE_HZ, at_random=True, keys=8)
-        return halves([preferred(cuts)], load, 5)
+        return (plan_half_split(preferred(cuts), load, 5),)
 
 
 def _carts(trial: Trial, mode: ConsistencyMode) -> Carts:

@@ -6,7 +6,7 @@ from random import Random
 from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, observe
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.counters import rise
 from chaos.clusters.host.waiting import until
@@ -20,9 +20,7 @@ from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
 from chaos.workloads.scripted_deletes import Doomed, Fate
 
-STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
-SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
-ONE: Final = ConsistencyMode(r=1, w=1, sloppy=True)
+ONE: Final = SLOPPY_ONE
 
 READERS: Final = ("reader1", "reader2")
 REVIVED: Final = 3

@@ -6,7 +6,7 @@ from typing import Final
 from chaos.checkers.findings import Finding, observe
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.expiry import EARLY, LATE, TTL_S
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
@@ -59,7 +59,7 @@ class Expiry(Experiment):
                 name="away",
                 title=f"{WRONG} is an hour fast, {AWAY} is away",
                 own={WRONG: {"clock_offset_s": OFF_S}},
-                load=in_each([ConsistencyMode(r=2, w=2, sloppy=False)], Expiring, 20, keys=140),
+                load=in_each([STRICT], Expiring, 20, keys=140),
                 faults=[ScheduledFault(Fault.of("kill", AWAY), lasts_s=4 * TTL_S)],
                 node={
                     "hinted_handoff": False,

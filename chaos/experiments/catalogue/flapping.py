@@ -6,12 +6,12 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Rule
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.counters import HINTS_STORED, rise
 from chaos.checkers.support.spans import extent
-from chaos.experiments.catalogue.half_split import SIDES, split_in_halves
+from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import all_up_s
 from chaos.experiments.measurements.moves import by_phase
@@ -22,7 +22,7 @@ from chaos.faults.schedule import ScheduledFault
 from chaos.report.times import percent_ok
 from chaos.workloads.registers import Registers
 
-MODES = (ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=2, sloppy=True))
+MODES = (STRICT, SLOPPY)
 
 FLAPPING_S = 15.0
 LEAST_S, MOST_S = 1.0, 2.0

@@ -7,7 +7,7 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Rule
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, STRICT, ConsistencyMode
 from chaos.checkers.recordings.recording import Outcome, Placement, RecordedFault, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.objects import placements
@@ -24,8 +24,8 @@ from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 
 MODES: Final = (
-    ConsistencyMode(r=2, w=2, sloppy=False),
-    ConsistencyMode(r=2, w=2, sloppy=True),
+    STRICT,
+    SLOPPY,
     ConsistencyMode(r=3, w=3, sloppy=True),
 )
 

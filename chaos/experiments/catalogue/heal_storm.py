@@ -5,12 +5,12 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Rule
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window, quiet
 from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, hints_held, rise
 from chaos.clusters.host.waiting import until
-from chaos.experiments.catalogue.half_split import SIDES, split_in_halves
+from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import (
     TAIL_S,
@@ -27,8 +27,6 @@ from chaos.faults.links import CutKind
 from chaos.report.times import percent_ok
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import PRELOAD
-
-SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
 
 RATE_HZ: Final = 250
 """Clients, nodes and proxies share two cores, and recovery needs some of them."""

@@ -8,7 +8,7 @@ from typing import Final
 from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.predictions.availability import without
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import RecordedFault, Trial
 from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, READ_REPAIRS, hints_held, rise
 from chaos.checkers.support.missed_writes import acknowledged
@@ -24,8 +24,6 @@ from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.workloads.registers import Registers
-
-SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
 
 HANGS_S: Final = 1.5
 """Too short to be suspected, so other nodes still send it requests and hints."""

@@ -1,19 +1,18 @@
 """All experiments, by name and number; and the sets that are run together."""
 
+import tomllib
 from collections.abc import Sequence
+from importlib.resources import files
 from typing import Final, NamedTuple
 
 from chaos.clusters.host.packages import missing
 from chaos.errors import SettingError
 from chaos.experiments.catalogue.baseline import Baseline
 from chaos.experiments.catalogue.cart import CartSplit
-from chaos.experiments.catalogue.contention import Contention
-from chaos.experiments.catalogue.datatypes import DataTypes
 from chaos.experiments.catalogue.deletes import Deletes
 from chaos.experiments.catalogue.expiry import Expiry
 from chaos.experiments.catalogue.flapping import Flapping
 from chaos.experiments.catalogue.frozen_node import FrozenNode
-from chaos.experiments.catalogue.half_split import HalfSplit
 from chaos.experiments.catalogue.heal_storm import HealStorm
 from chaos.experiments.catalogue.hinted_handoff import HintedHandoff
 from chaos.experiments.catalogue.isolate_one import IsolateOne
@@ -21,28 +20,28 @@ from chaos.experiments.catalogue.kill_storm import KillStorm
 from chaos.experiments.catalogue.leader import Leader
 from chaos.experiments.catalogue.linearizable import OneOrder
 from chaos.experiments.catalogue.lost_disk import LostDisk
+from chaos.experiments.catalogue.lost_memory import LostMemory
 from chaos.experiments.catalogue.lost_zone import LostZone
-from chaos.experiments.catalogue.many_keys import ManyKeys
 from chaos.experiments.catalogue.matrix import Matrix
-from chaos.experiments.catalogue.members import GrowthInSplit, ReplacedNode, StalledMove
 from chaos.experiments.catalogue.no_global_majority import NoGlobalMajority
 from chaos.experiments.catalogue.one_way import OneWay
 from chaos.experiments.catalogue.partial import Partial
 from chaos.experiments.catalogue.quorum_is_not_atomic import QuorumIsNotAtomic
 from chaos.experiments.catalogue.read_repair import ReadRepair
-from chaos.experiments.catalogue.redis_split import RedisSplit
 from chaos.experiments.catalogue.regions import TwoRegions
 from chaos.experiments.catalogue.removed_node import RemovedNode
+from chaos.experiments.catalogue.replaced_node import ReplacedNode
 from chaos.experiments.catalogue.siblings_or_clocks import SiblingsOrClocks
 from chaos.experiments.catalogue.sick_node import SickNode
 from chaos.experiments.catalogue.slow_replica import SlowReplica
 from chaos.experiments.catalogue.small_disks import SmallDisks
 from chaos.experiments.catalogue.soak import Soak
-from chaos.experiments.catalogue.storage import BadDisks, LostMemory, PowerCut, TimedKills
 from chaos.experiments.catalogue.token_bucket import TokenBucketCalls
 from chaos.experiments.catalogue.torn_streams import TornStreams
 from chaos.experiments.catalogue.wrong_clock import WrongClock
 from chaos.experiments.experiment import Experiment
+from chaos.experiments.file_format import checked
+from chaos.experiments.from_file import experiment_of
 from chaos.faults.links import CutKind
 
 
@@ -55,9 +54,15 @@ def _with_numpy() -> tuple[Experiment, ...]:
     return (Pbs(),)
 
 
+def _from_file(number: str, name: str) -> Experiment:
+    """An experiment that is a file of the kind that users write."""
+    text = files(__package__).joinpath(f"{name}.toml").read_text(encoding="utf-8")
+    return experiment_of(checked(tomllib.loads(text)), name=name, number=number)
+
+
 EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     Baseline(),
-    HalfSplit(),
+    _from_file("E1", "half-split"),
     IsolateOne(),
     NoGlobalMajority(),
     OneWay(),
@@ -71,7 +76,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     LostMemory(),
     FrozenNode(),
     KillStorm(),
-    PowerCut(),
+    _from_file("E16", "power-cut"),
     RemovedNode(),
     *_with_numpy(),
     QuorumIsNotAtomic(),
@@ -81,19 +86,19 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     HealStorm(),
     Soak(),
     ReadRepair(),
-    GrowthInSplit(),
+    _from_file("E29", "growth-in-split"),
     ReplacedNode(),
     Expiry(),
-    DataTypes(),
-    RedisSplit(),
-    TimedKills(),
-    BadDisks(),
-    StalledMove(),
-    ManyKeys(),
+    _from_file("E32", "data-types"),
+    _from_file("E33", "redis-split"),
+    _from_file("E34", "timed-kills"),
+    _from_file("E35", "bad-disks"),
+    _from_file("E36", "stalled-move"),
+    _from_file("E37", "many-keys"),
     LostZone(),
     Leader(),
     TwoRegions(),
-    Contention(),
+    _from_file("E42", "contention"),
     SmallDisks(),
     OneOrder(),
     TokenBucketCalls(),

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from chaos.checkers.rules.coverage import HINT, UNMET
-from chaos.experiments.catalogue.half_split import MODES
+from chaos.experiments.catalogue.halves import MODES
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import as_the_ring_says
 from chaos.experiments.measurements.partitions import soon_known, stale_by_side

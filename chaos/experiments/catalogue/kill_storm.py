@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.predictions.availability import without
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
 from chaos.checkers.support.missed_writes import acknowledged
 from chaos.checkers.support.spans import core, extent
@@ -23,9 +23,6 @@ from chaos.faults.schedule import ScheduledFault
 from chaos.report.times import percent_ok
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
-
-STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
-SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
 
 DEAD_S: Final = 0.8
 TWO_DEAD_S: Final = 2.5

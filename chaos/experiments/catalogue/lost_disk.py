@@ -6,7 +6,7 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, Observation
 from chaos.checkers.outcomes import Rule
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, READ_REPAIRS, rise
@@ -19,8 +19,6 @@ from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew
 from chaos.faults.fault import Fault
 from chaos.workloads.cold_data import Archive
-
-QUORUM: Final = ConsistencyMode(r=2, w=2, sloppy=False)
 
 KEYS: Final = 1000
 VALUE_BYTES: Final = 1000
@@ -92,7 +90,7 @@ def _sent_bytes(trial: Trial, broken_s: float, back_s: float) -> float:
 
 def _doubt(trial: Trial, differing: int, moved: float) -> str:
     """Why the count of copied keys proves nothing; "" if it does."""
-    ends = [ending(key, states, None, QUORUM.n) for key, states in states_by_place(trial).items()]
+    ends = [ending(key, states, None, STRICT.n) for key, states in states_by_place(trial).items()]
     if moved < differing and all(end.is_equal for end in ends):
         return f"replicas are equal, but of {differing} keys only {moved:.0f} were copied"
     return ""
@@ -128,7 +126,7 @@ class LostDisk(Experiment):
             TrialPlan(
                 name=name,
                 title=title,
-                modes=(QUORUM,),
+                modes=(STRICT,),
                 clients=crew({"others": [asked]}, each=4),
                 expected_s=24,
                 convergence_s_max=60.0,
@@ -139,7 +137,7 @@ class LostDisk(Experiment):
         )
 
     async def perform(self, stage: TrialContext) -> None:
-        asked, archive = str(stage.plan.parameters["asked"]), Archive(QUORUM, keys=KEYS)
+        asked, archive = str(stage.plan.parameters["asked"]), Archive(STRICT, keys=KEYS)
         await stage.prepare(archive)
         nodes = stage.plan.nodes
         # One with the last partition, which a loop that ends too early leaves out.

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from random import Random
 
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.rules.coverage import HINT
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import all_answered, by_phase
@@ -14,7 +14,7 @@ from chaos.workloads.registers import Registers
 
 ZONES = {"a": ("n1", "n2"), "b": ("n3", "n4"), "c": ("n5", "n6")}
 
-MODES = (ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=2, sloppy=True))
+MODES = (STRICT, SLOPPY)
 
 
 class LostZone(Experiment):

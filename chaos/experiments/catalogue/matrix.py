@@ -23,7 +23,7 @@ from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.checkers.rules.staleness import read_checks
 from chaos.checkers.support.uncertainty import Share, share_of
 from chaos.clusters.host.packages import has_redis
-from chaos.experiments.catalogue.half_split import SIDES, split_in_halves
+from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements import additions
 from chaos.experiments.measurements.availability import TAIL_S, as_the_ring_says

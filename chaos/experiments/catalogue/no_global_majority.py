@@ -9,7 +9,7 @@ from chaos.checkers.outcomes import Rule
 from chaos.checkers.predictions.availability import WRITE
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
-from chaos.experiments.catalogue.half_split import MODES
+from chaos.experiments.catalogue.halves import MODES
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import as_the_ring_says
 from chaos.experiments.measurements.partitions import by_coordinator, changes_a_minute, soon_known

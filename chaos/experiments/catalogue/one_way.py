@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.findings import Finding, Measurement, Observation, Table
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, STRICT, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import broken, sent_in
 from chaos.experiments.experiment import Experiment, all_trials
@@ -22,8 +22,8 @@ MUTE, OTHERS = "n1", "others"
 SIDES = {"mute": (MUTE,), OTHERS: tuple(node for node in NODES if node != MUTE)}
 
 MODES = (
-    ConsistencyMode(r=2, w=2, sloppy=False),
-    ConsistencyMode(r=2, w=2, sloppy=True),
+    STRICT,
+    SLOPPY,
     ConsistencyMode(r=1, w=3, sloppy=False),
 )
 

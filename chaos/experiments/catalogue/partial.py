@@ -6,7 +6,7 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Rule
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window, noticed, sent_in
 from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, rise
@@ -28,9 +28,9 @@ PAIR = frozenset((ONE, OTHER))
 SIDES = {ONE: (ONE,), OTHER: (OTHER,), "both": NODES[2:]}
 
 MODES = (
-    ConsistencyMode(r=2, w=2, sloppy=False),
-    ConsistencyMode(r=2, w=2, sloppy=True),
-    ConsistencyMode(r=1, w=1, sloppy=True),
+    STRICT,
+    SLOPPY,
+    SLOPPY_ONE,
 )
 
 CUT_S = 6.0

@@ -18,7 +18,7 @@ from chaos.checkers.findings import (
 )
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions.staleness import Visibility, visibility
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import STRICT, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Recording, Trial
 from chaos.checkers.recordings.windows import broken, quiet, sent_in
 from chaos.checkers.rules.staleness import ReadCheck, read_checks
@@ -40,7 +40,7 @@ RATES_HZ: Final = {
     ConsistencyMode(r=1, w=1, sloppy=False): 11.0,
     ConsistencyMode(r=1, w=2, sloppy=False): 11.0,
     ConsistencyMode(r=2, w=1, sloppy=False): 11.0,
-    ConsistencyMode(r=2, w=2, sloppy=False): 3.0,
+    STRICT: 3.0,
 }
 """Writes a second, each read six times. With R + W > N no read is stale, so fewer will do."""
 

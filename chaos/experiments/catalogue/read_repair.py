@@ -6,7 +6,7 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, measure, observe
 from chaos.checkers.outcomes import Rule
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.clusters.host.waiting import until
 from chaos.experiments.experiment import Experiment, each_trial
@@ -18,7 +18,6 @@ from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.clients.lab_client import Target
 from chaos.workloads.registers import Registers
 
-STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
 KEYS: Final = 100
 
 MENDED_S_MAX: Final = 10.0

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from chaos.checkers.findings import Findings, collect_findings, observe
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, StoreKind, Trial
 from chaos.checkers.rules import (
     convergence,
@@ -53,7 +53,6 @@ WITHIN_LAG: Final = Rule(
     "what is lost with a region is within its lag", "lost write", is_safety=True, needs_cases=True
 )
 
-_HTTP: Final = ConsistencyMode(r=2, w=2, sloppy=True)
 _COUNTERS: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.COUNTER)
 
 
@@ -78,8 +77,8 @@ class TwoRegions(Experiment):
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         cut = Fault.of("split", *SIDES.values(), how=preferred(cuts))
         both_doors = (
-            *in_each([_HTTP], Cart, 12),
-            *in_each([_HTTP], Deletes, 12),
+            *in_each([SLOPPY], Cart, 12),
+            *in_each([SLOPPY], Deletes, 12),
             *in_each([_COUNTERS], Tallies, 12, keys=3),
             *in_each([REDIS], RedisClients, 18, name="counters", keys=3),
             *in_each([REDIS], Logins, 18, keys=250, logout_fraction=0.4),

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from chaos.checkers.outcomes import Rule, RuleOutcome
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import by_phase
@@ -19,7 +19,7 @@ from chaos.faults.fault import Fault
 from chaos.workloads.registers import Registers
 from dynamo.errors import DynamoError
 
-MODES: Final = (ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=2, sloppy=True))
+MODES: Final = (STRICT, SLOPPY)
 
 WATCHED_S: Final = 5.0
 _LOOK_S: Final = 0.05

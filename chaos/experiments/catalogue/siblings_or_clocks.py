@@ -6,10 +6,10 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.findings import Finding, Lanes, Table, observe
 from chaos.checkers.outcomes import Rule, RuleOutcome
-from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY_ONE, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import broken, quiet, sent_in
-from chaos.experiments.catalogue.half_split import SIDES, halves
+from chaos.experiments.catalogue.halves import SIDES, plan_half_split
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.additions import called, left, lost_figure, nothing_lost
 from chaos.experiments.trial.plan import ClientPlan, LoadSpec, TrialPlan
@@ -73,7 +73,7 @@ VARIANTS: Final = (
     Variant(SLOPPY, is_locked=True),
     Variant(STRICT),
     Variant(STRICT, is_locked=True),
-    Variant(ConsistencyMode(r=1, w=1, sloppy=True)),
+    Variant(SLOPPY_ONE),
     Variant(ConsistencyMode(r=2, w=2, sloppy=True)),
 )
 
@@ -130,8 +130,8 @@ class SiblingsOrClocks(Experiment):
             for side, nodes in SIDES.items()
             for node in nodes
         ]
-        load, cut = [variant.flow for variant in VARIANTS], [preferred(cuts)]
-        return halves(cut, load, CUT_S, clients=clients, calm_s=CALM_S, after_s=CALM_S)
+        load, cut = [variant.flow for variant in VARIANTS], preferred(cuts)
+        return (plan_half_split(cut, load, CUT_S, clients=clients, calm_s=CALM_S, after_s=CALM_S),)
 
 
 def _with(found: Found, conflicts: Conflicts) -> Found:

@@ -6,7 +6,7 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, Observation
 from chaos.checkers.outcomes import Rule
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.spans import core
@@ -28,9 +28,8 @@ NOTICED_S: Final = 5.0
 ANSWERED_PERCENT_MIN: Final = 99.0
 P99_FACTOR_MAX: Final = 2
 
-HTTP: Final = ConsistencyMode(r=2, w=2, sloppy=True)
 LOAD: Final = (
-    *in_each([HTTP], Registers, 50, keys=60),
+    *in_each([SLOPPY], Registers, 50, keys=60),
     *in_each([REDIS], RedisClients, 20, name="sessions", keys=20),
     *in_each([REDIS], RedisClients, 30, name="counters", keys=20),
 )
@@ -42,7 +41,7 @@ LATENCY_RULE: Final = "requests are about as quick as beside a dead node"
 @all_trials
 def no_worse_than_dead(trials: Sequence[Trial]) -> Iterator[Finding]:
     """Compare the trial with a slow node to the trial with a dead node, for HTTP and for Redis."""
-    for protocol, mode in (("HTTP", HTTP), ("Redis", REDIS)) if len(trials) > 1 else ():
+    for protocol, mode in (("HTTP", SLOPPY), ("Redis", REDIS)) if len(trials) > 1 else ():
         (sick, dead), asked = trials, _requests(trials[0], mode)
         answered = percent_ok(asked) or 0.0
         sick_ms, dead_ms = (quantile_ms(_requests(one, mode), 0.99) or 0.0 for one in trials)

@@ -8,7 +8,7 @@ from chaos.checkers.findings import Finding, Measurement, Table, observe
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions.availability import READ, WRITE
 from chaos.checkers.predictions.delays import median_ms
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import Window, quiet
 from chaos.checkers.support.counters import HINTS_STORED, rise
@@ -22,8 +22,8 @@ from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.registers import Registers
 
-ONE: Final = ConsistencyMode(r=1, w=1, sloppy=True)
-TWO: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+ONE: Final = SLOPPY_ONE
+TWO: Final = SLOPPY
 ALL: Final = ConsistencyMode(r=3, w=3, sloppy=True)
 
 LATENCY_MS: Final = 200

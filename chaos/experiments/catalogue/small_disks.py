@@ -7,7 +7,7 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, observe
 from chaos.checkers.outcomes import Rule, RuleOutcome
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import StoreKind, Trial
 from chaos.checkers.recordings.values import incompressible
 from chaos.checkers.rules import convergence, fault_effects, health, lost_writes, resurrection
@@ -46,8 +46,6 @@ EVICTED: Final = "keys evicted"
 
 TAKEN: Final = Rule("no write is refused for space", "large write")
 RECOVERS: Final = Rule("the space is free again without an operator")
-
-_STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
 
 
 @each_trial
@@ -98,10 +96,10 @@ class SmallDisks(Experiment):
                 store=StoreKind.REGIONS if fault is cut else StoreKind.CLUSTER,
                 nodes=REGION_NODES if fault is cut else NODES[:3],
                 sides=SIDES if fault is cut else {},
-                modes=(_STRICT, REDIS),
+                modes=(STRICT, REDIS),
                 node={"map_bytes_max": DISK_BYTES, "replica_timeout_s": 2.0},
                 parameters={"claims": "each"},
-                load=in_each([_STRICT], Registers, 10, keys=10),
+                load=in_each([STRICT], Registers, 10, keys=10),
                 faults=[ScheduledFault(fault, lasts_s=0)],
                 expected_s=expected_s,
             )

@@ -6,7 +6,7 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, Table, observe
 from chaos.checkers.outcomes import Rule, RuleOutcome
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY_ONE
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET
 from chaos.checkers.rules.last_write_wins import lost_updates
@@ -37,7 +37,6 @@ RECOVERED: Final = Rule(
 
 CREW: Final = crew({"all": NODES})
 
-_ANYWHERE: Final = ConsistencyMode(r=1, w=1, sloppy=True)
 _DATED: Final = 4
 _DATED_KEYS: Final = 12  # for each wrong clock; three in five have the node for a primary
 
@@ -164,7 +163,7 @@ class Soak(Experiment):
                 title=f"round {number}",
                 modes=tuple(
                     dict.fromkeys(
-                        [flow.mode for flow in drawn.load] + [_ANYWHERE] * (drawn.clocks > 0)
+                        [flow.mode for flow in drawn.load] + [SLOPPY_ONE] * (drawn.clocks > 0)
                     )
                 ),
                 nodes=(*NODES, SPARE) if drawn.change else NODES,
@@ -184,7 +183,7 @@ class Soak(Experiment):
     async def perform(self, stage: TrialContext) -> None:
         _announce(stage)
         clocks = sum(each.fault.kind == "clock" for each in stage.plan.faults)
-        dated = Once(_ANYWHERE, keys=_DATED_KEYS * clocks, name="dated")
+        dated = Once(SLOPPY_ONE, keys=_DATED_KEYS * clocks, name="dated")
         await stage.prepare(dated)
 
         async def date(fault: Fault) -> None:

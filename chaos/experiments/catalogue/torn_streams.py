@@ -7,7 +7,7 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, Observation, Table, measure
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import Window, broken, sent_in
 from chaos.checkers.support.messages import told
@@ -25,9 +25,6 @@ from chaos.workloads.clients.lab_client import NEVER_RETURNED
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
-
-STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
-SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
 
 TURNS: Final = 9
 TURN_S: Final = 1.0

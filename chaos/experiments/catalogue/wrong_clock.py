@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.findings import Finding, Lanes, Measurement, observe
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.messages import told
@@ -14,7 +14,7 @@ from chaos.checkers.support.missed_writes import acknowledged
 from chaos.checkers.support.objects import by_object
 from chaos.checkers.support.spans import core
 from chaos.clusters.host.waiting import until
-from chaos.experiments.catalogue.half_split import SIDES, split_in_halves
+from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.additions import left, nothing_lost
 from chaos.experiments.measurements.availability import suspicions
@@ -32,7 +32,7 @@ OFF_S: Final = -30.0
 
 SEEN: Final = ConsistencyMode(r=1, w=3, sloppy=False, conflicts=Conflicts.LWW)
 LAST: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
-SIBLINGS: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+SIBLINGS: Final = SLOPPY
 
 KEYS: Final = 50
 RATE_HZ: Final = 40.0

@@ -45,5 +45,5 @@ def saved_copy_path(directory: Path, name: str) -> Path:
 
 def keep(experiment: Experiment, directory: Path) -> None:
     """Save a user's experiment file with its run, so `report` and `replay` need no original."""
-    if isinstance(experiment, FromFile):
+    if isinstance(experiment, FromFile) and experiment.path:
         write(saved_copy_path(directory, experiment.name), experiment.text.encode())

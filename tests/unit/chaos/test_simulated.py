@@ -13,7 +13,7 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.rules import primaries
 from chaos.cli import main
-from chaos.experiments.catalogue.half_split import PRIMARY_QUORUM, SIDES, halves
+from chaos.experiments.catalogue.halves import SIDES, plan_half_split
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import as_the_ring_says
 from chaos.experiments.runner import simulated_run
@@ -27,6 +27,7 @@ from chaos.workloads.registers import Registers
 from tests.planted.bugs import BUGS
 from tests.unit.chaos.test_runner import Silent
 
+PRIMARY_QUORUM = ConsistencyMode(r=2, w=2, sloppy=True, pr=2, pw=2)
 STRICT = ConsistencyMode(r=2, w=2, sloppy=False)
 
 
@@ -51,7 +52,7 @@ def simulated(plan, directory, *expectations):
 
 def split(*modes):
     load = [replace(flow, seed="alike") for flow in in_each(modes, Registers, 25, keys=8)]
-    return halves(["drop"], load, 2.0, calm_s=0.2, after_s=0.2)[0]
+    return plan_half_split("drop", load, 2.0, calm_s=0.2, after_s=0.2)
 
 
 @pytest.mark.slow

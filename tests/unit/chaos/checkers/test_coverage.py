@@ -48,4 +48,4 @@ def test_one_trial_that_met_it_is_enough(what, trial):
     assert check([quiet().trial(), trial], [what]).verdict is Verdict.PASS
     missed = check([quiet().trial()], [what])
     assert missed.verdict is Verdict.INVALID
-    assert missed.numbers == {f"trials with {what}": 0}
+    assert missed.numbers == {what: 0}

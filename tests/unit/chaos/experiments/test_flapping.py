@@ -8,7 +8,7 @@ from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, Recording
 from chaos.experiments.catalogue.flapping import CALM, MODES, Flapping
-from chaos.experiments.catalogue.half_split import SIDES
+from chaos.experiments.catalogue.halves import SIDES
 from chaos.experiments.runner.judging import AS_PREDICTED, judge
 from tests.unit.chaos.checkers.histories import NODES, Told, fault
 from tests.unit.chaos.experiments.findings import looked, rule

@@ -1,13 +1,22 @@
 """Users' experiment files: what they become, and how their mistakes are named."""
 
+from importlib.resources import files
+
 import pytest
 from click.testing import CliRunner
 
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.cli import main
+from chaos.clusters.cluster import OLD_DISKS_REFUSED
 from chaos.errors import SettingError
+from chaos.experiments import file_format
+from chaos.experiments.catalogue import index
 from chaos.experiments.file_format import TEMPLATE
 from chaos.experiments.runner.files import read_experiment
+from chaos.faults.schedule import KillTrigger
+from tests.unit.chaos.checkers.histories import Told, fault
+from tests.unit.chaos.experiments.recordings import recording
 
 SPLIT = '"split n1,n2 n3,n4,n5"'
 
@@ -85,6 +94,35 @@ def test_a_file_from_windows_gives_the_same_plan(read, encoding):
         ('= "siblings"', '= "newest"', '"siblings" or "lww"'),
         ("[load]", "[[quorums]]\nr = 2\nw = 2\n[load]", "number 2: sloppy 2/2 is there twice"),
         (TEMPLATE, "", "faults is missing"),
+        (
+            "keys = 40",
+            'workload = "cart"',
+            'workload is the text .cart., but must be "registers" or',
+        ),
+        (
+            "keys = 40",
+            'workload = "locks"',
+            'number 1: the workload "locks" needs conflicts = "redis"',
+        ),
+        ("keys = 40", 'workload = "lists"', "number 1: .* needs r = 2, w = 2 and sloppy = false"),
+        ("keys = 40", 'keys = 4\nworkload = "batches"', "at least 5 keys"),
+        ("keys = 40", "burst = 2", "takes only rate_hz, keys, read_fraction"),
+        ('= "siblings"', '= "set"', "only refusals are counted"),
+        ('= "siblings"', '= "lww"\ntoken = true', "token false"),
+        ("pr = 2 ", "load = [{}, {}]", "number 2: a workload is there twice"),
+        ("pr = 2 ", "load = { key = 3 }", "quorums.. number 2: .*did you mean 'keys'"),
+        ("at_s = 0", 'trigger = "checkpoint"', "only a kill has a trigger"),
+        ("nodes = 5", 'clients = ["n1,n9"]', "clients: there is no node 'n9'"),
+        ("nodes = 5", 'meets = ["rain"]', 'meets is .*, but must be "siblings" or'),
+        ("nodes = 5", 'report = "costs"', "must be a list"),
+        ("nodes = 5", "members = { joining = 3 }", "3 members must stay"),
+        ("nodes = 5", 'members = { leaving = ["n1"] }', "`through` must be one of them"),
+        ("nodes = 5", 'members = { joining = 1, leaving = ["n5"] }', "only members can leave"),
+        (
+            "nodes = 5",
+            "settings = { data_dir = 1 }",
+            r"\[settings\]: the key 'data_dir' is unknown",
+        ),
     ],
     ids=lambda value: value[:20],
 )
@@ -99,3 +137,50 @@ def test_a_mistake_starts_nothing(tmp_path):
     arguments = ["run", str(tmp_path / "mine.toml"), "--out", str(tmp_path / "runs")]
     assert CliRunner().invoke(main, arguments).exit_code == 2
     assert not (tmp_path / "runs").exists()
+
+
+SHIPPED = [
+    one for one in files("chaos.experiments.catalogue").iterdir() if one.name.endswith(".toml")
+]
+
+
+@pytest.mark.parametrize("shipped", SHIPPED, ids=lambda one: one.name)
+def test_a_copy_of_a_file_of_the_catalogue_is_the_same_experiment(read, shipped):
+    [listed], copy = index.named(shipped.name.removesuffix(".toml")), read(shipped.read_text())
+    assert copy.trials(["drop", "stall"], 1) == listed.trials(["drop", "stall"], 1)
+    assert (copy.title, copy.meets) == (listed.title, listed.meets)
+    assert listed.command == f"dynamo chaos run {listed.name}"
+
+
+@pytest.mark.parametrize("workload", file_format.WORKLOADS)
+def test_every_workload_can_be_made_in_each_mode_that_it_allows(read, workload):
+    for conflicts in file_format.WORKLOADS[workload]:
+        quorum = f'r = 2, w = 2, sloppy = false, conflicts = "{conflicts}"'
+        text = f'faults = {{ fault = "kill n1" }}\nquorums = {{ {quorum} }}\n'
+        [load] = plan_of(read(f'{text}load = {{ workload = "{workload}", keys = 7 }}')).load
+        assert (len(load.make().keys), load.mode.conflicts) == (7, conflicts)
+
+
+def test_a_file_gives_settings_clients_triggers_and_a_change_of_the_members(read):
+    top = """
+    clients = ["n1,n2"]
+    before_s = 1
+    settings = { read_repair = false }
+    members = { joining = 1, leaving = ["n4"], through = "n2" }
+    """
+    plan = plan_of(read(top + TEMPLATE.replace(SPLIT, '"kill n1"\ntrigger = "checkpoint"')))
+    assert {client.nodes for client in plan.clients} == {("n1", "n2")}
+    assert (plan.calm_s, plan.node) == (1, {"read_repair": False})
+    assert (plan.change.join, plan.change.leave, plan.change.through) == (("n5",), ("n4",), "n2")
+    assert plan.faults[0].trigger is KillTrigger.CHECKPOINT
+
+
+@pytest.mark.parametrize(("refusals", "verdict"), [(1, Verdict.PASS), (0, Verdict.FAIL)])
+def test_a_node_must_refuse_its_old_disk(read, refusals, verdict):
+    [check] = read(TEMPLATE.replace(SPLIT, '"old-disk n1"')).safety
+    assert check(Told(head={"figures": {OLD_DISKS_REFUSED: refusals}}).trial()).verdict is verdict
+
+
+def test_expectations_are_checked_whatever_the_report_shows(read):
+    trial = Told(head={"faults": (fault("cut", 1.0, 5.0, "n1->n3"),)}).trial()
+    assert len(read(f"report = []\n{TEMPLATE}").conclude(recording(trial)).rules) == 4

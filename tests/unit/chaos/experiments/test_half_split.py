@@ -5,10 +5,12 @@ import pytest
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
-from chaos.experiments.catalogue.half_split import MODES, SIDES, HalfSplit
+from chaos.experiments.catalogue import index
+from chaos.experiments.catalogue.halves import MODES, SIDES
 from chaos.experiments.runner.judging import AS_PREDICTED, judge
 from tests.unit.chaos.experiments.recordings import Cut, recording
 
+[HALF_SPLIT] = index.named("half-split")
 STRICT, SLOPPY = MODES[:2]
 AT_S = [12.0 + 0.1 * i for i in range(70)]
 
@@ -24,7 +26,7 @@ def cut(mode: ConsistencyMode, *, a_percent: int, b_percent: int) -> Cut:
 
 
 def verdict_on_predictions(made: Cut) -> tuple[Verdict, int, list[tuple]]:
-    judgement = judge(HalfSplit(), recording(made.trial(), experiment="half-split"))
+    judgement = judge(HALF_SPLIT, recording(made.trial(), experiment="half-split"))
     [outcome] = [rule for rule in judgement.findings.rules if rule.rule == AS_PREDICTED.name]
     missed = [row for row in judgement.findings.availability if not row.holds]
     assert len(outcome.breaches) == len(missed)
@@ -52,7 +54,7 @@ def test_a_sloppy_quorum_that_is_not_answered_fails() -> None:
 
 
 def test_every_way_to_cut_is_a_trial() -> None:
-    trials = HalfSplit().trials(("refuse", "stall"), 1)
+    trials = HALF_SPLIT.trials(("refuse", "stall"), 1)
     assert (
         [trial.name for trial in trials] == [trial.cut for trial in trials] == ["refuse", "stall"]
     )

@@ -4,7 +4,7 @@ from chaos.checkers.findings import Judgement
 from chaos.checkers.outcomes import Rule, Verdict
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules import quorum_intersection
-from chaos.experiments.catalogue.half_split import MODES
+from chaos.experiments.catalogue.halves import MODES
 from chaos.experiments.catalogue.isolate_one import SIDES, IsolateOne
 from chaos.experiments.runner.judging import AS_PREDICTED, judge
 from tests.unit.chaos.experiments.recordings import Cut, recording

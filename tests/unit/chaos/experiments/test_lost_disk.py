@@ -2,11 +2,11 @@
 
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
+from chaos.checkers.recordings.modes import STRICT
 from chaos.experiments.catalogue.lost_disk import (
     ALONE,
     LITTLE,
     PROPORTIONAL,
-    QUORUM,
     VALUE_BYTES,
     LostDisk,
 )
@@ -31,7 +31,7 @@ def concluded(
 
     Every node sends 100 bytes a second when there is nothing to mend.
     """
-    told = Told(mode=QUORUM)
+    told = Told(mode=STRICT)
     for number in range(KEYS):
         key = f"k{number}"
         told.ends(told.write("before", key=key, at=(1.0, 1.1)), key=key)
@@ -41,7 +41,7 @@ def concluded(
         told.write("after", key=f"k{number}", at=(4.2, 4.3))
     kill = fault("kill", 4.0, 5.0, NODE)
     told.head = {
-        "modes": (QUORUM,),
+        "modes": (STRICT,),
         "faults": (kill, fault("wipe", 4.1, 4.1, NODE)) if wiped else (kill,),
         "marks": marks(warm=2.0, healed=5.0, quiet=5.0, converged=8.0),
     }

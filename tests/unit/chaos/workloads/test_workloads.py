@@ -11,7 +11,8 @@ from aiohttp import web
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.errors import ClusterError
-from chaos.experiments.catalogue.many_keys import ManyKeys
+from chaos.experiments.catalogue import index
+from chaos.experiments.trial.plan import PARTITIONS
 from chaos.workloads.blind import UNSETTLED_MAX, Blind
 from chaos.workloads.bulk import Bulk
 from chaos.workloads.cart import ITEMS_MAX, Cart
@@ -276,8 +277,9 @@ async def test_blind_writes_are_settled_before_they_pile_up(
 
 
 def test_the_long_lists_of_many_keys_have_more_than_a_page_in_one_partition():
-    [flow] = [flow for flow in ManyKeys().trials(["drop"], 1)[0].load if flow.workload is LongLists]
-    ring = Ring(flow.options["partitions"])
+    [plan] = index.named("many-keys")[0].trials(["drop"], 1)
+    [flow] = [flow for flow in plan.load if isinstance(flow.make(), LongLists)]
+    ring = Ring(PARTITIONS)
     keys = {encode_key(Key(*map(str.encode, place))) for place in flow.make().objects()}
     assert len({ring.partition_of(key) for key in keys}) == 1
     assert len(keys) > 1.1 * PAGE_KEYS  # clients delete some

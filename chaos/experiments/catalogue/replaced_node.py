@@ -1,0 +1,55 @@
+"""E30: a dead machine is replaced under load."""
+
+from collections.abc import Sequence
+from random import Random
+
+from chaos.checkers.recordings.modes import SLOPPY, STRICT
+from chaos.checkers.rules.coverage import HINT
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.measurements.moves import all_answered, what_clients_saw
+from chaos.experiments.trial.plan import NODES, MembershipChange, TrialPlan, in_each
+from chaos.faults.fault import Fault
+from chaos.faults.schedule import ScheduledFault
+from chaos.workloads.registers import Registers
+
+MODES = (STRICT, SLOPPY)
+
+
+class ReplacedNode(Experiment):
+    """A dead machine is replaced under load."""
+
+    id = "E30"
+    name = "replaced-node"
+    hypothesis = (
+        "A new node takes over the partitions of a dead one, and copies their keys from the"
+        " remaining replicas. Meanwhile its empty disk hides no value from a reader."
+    )
+    faults = (
+        "A machine is lost for good, with its disk. When all have noticed that, an operator"
+        " replaces it by n6."
+    )
+    must_hold = (
+        "No strict read is stale, nothing acknowledged is lost, siblings are exact, and in the end"
+        " each key is on three nodes again."
+    )
+    meets = (HINT,)
+    predicted = "Two replicas of each key are left, so no request fails during the replacement."
+    expect = (what_clients_saw, all_answered)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        dead = Random(seed).choice(NODES)
+        others = tuple(node for node in (*NODES, "n6") if node != dead)
+        plan = TrialPlan(
+            name="replaced",
+            title=f"n6 replaces {dead}",
+            nodes=(*NODES, "n6"),
+            sides={"others": others},
+            load=in_each(MODES, Registers, 80, keys=200),
+            faults=(
+                ScheduledFault(
+                    Fault.of("wipe", dead), 0.0, after_detection=True, is_permanent=True
+                ),
+            ),
+            change=MembershipChange(through=others[0], replace={dead: "n6"}),
+        )
+        return (plan,)
