@@ -15,7 +15,7 @@ from rich.console import Console
 from rich.table import Column, Table
 
 from chaos.checkers.history.entries import BYTES_MAX
-from chaos.checkers.history.judging import LEVELS, decide, judge
+from chaos.checkers.history.judging import LEVELS, judge_history, verdict_for_level
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.outcomes import Verdict
 from chaos.commands import exec_, new
@@ -28,8 +28,8 @@ from chaos.experiments.runner import batch, files
 from chaos.experiments.runner.doctor import examine
 from chaos.experiments.trial.deployments.deployment import Wiring
 from chaos.faults.links import CutKind, Link
-from chaos.report.build import write
-from chaos.report.checked import show_checked
+from chaos.report.build import write_file
+from chaos.report.checked import show_history_verdict
 
 STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}
 """Exit status; 2 is what a wrong command line ends with, and a lab that cannot do its work."""
@@ -246,9 +246,9 @@ def check(file: str, level: str) -> None:
         history = read_history(content)
     except RecordingError as error:
         raise RecordingError(f"{file}: {error}") from None
-    judged = judge(history)
-    show_checked(Console(highlight=False), file, history, judged, level)
-    raise SystemExit(STATUS[decide(judged, level)])
+    judged = judge_history(history)
+    show_history_verdict(Console(highlight=False), file, history, judged, level)
+    raise SystemExit(STATUS[verdict_for_level(judged, level)])
 
 
 @main.command()
@@ -259,11 +259,11 @@ def ring(out: Path) -> None:
     It starts no cluster, and writes the picture ring.png.
     """
     # Imported late, so that --simulated works without matplotlib.
-    from chaos.report.rebalancing import rebalancing
-    from chaos.report.svg import png_of
+    from chaos.report.rebalancing import draw_rebalancing
+    from chaos.report.svg import render_png
 
-    chart, tables = rebalancing()
-    write(path := out / f"{chart.name}.png", png_of(chart))
+    chart, tables = draw_rebalancing()
+    write_file(path := out / f"{chart.name}.png", render_png(chart))
     for found in tables:
         table = Table(*(Column(name, justify="right") for name in found.columns), box=None)
         for row in found.rows:
@@ -279,8 +279,8 @@ def doctor() -> None:
     probes = asyncio.run(examine(lambda line: console.print(line, markup=False)))
     failed = [probe for probe in probes if not probe.passed]
     for probe in failed:
-        console.print(f"✘ {probe.name}: {probe.said}", markup=False)
-    passed = {probe.name: probe.said for probe in probes if probe.passed}
+        console.print(f"✘ {probe.name}: {probe.description}", markup=False)
+    passed = {probe.name: probe.description for probe in probes if probe.passed}
     server = f", with Toxiproxy {passed['Toxiproxy']}" if "Toxiproxy" in passed else ""
     console.print(f"✔ {len(passed)} of {len(probes)} checks pass{server}", markup=False)
     if failed:

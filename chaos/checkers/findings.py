@@ -33,7 +33,7 @@ class Measurement(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     group: str = ""
 
     @property
-    def holds(self) -> bool:
+    def is_as_predicted(self) -> bool:
         if self.tolerance is None or self.predicted is None:
             return True
         return self.measured is not None and abs(self.measured - self.predicted) <= self.tolerance
@@ -61,7 +61,7 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
     tolerance: float = 3.0
 
     @property
-    def holds(self) -> bool:
+    def is_as_predicted(self) -> bool:
         """Whether it is as predicted. A busy machine may fail a request or two more."""
         if self.predicted is None:
             return True
@@ -90,7 +90,7 @@ class StalenessCurve(msgspec.Struct, frozen=True, kw_only=True):
     points: tuple[StalenessPoint, ...]
 
 
-class Lanes(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
+class RequestDiagram(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     """Requests to draw as bars, with a lane for each client.
 
     Attributes:
@@ -157,7 +157,7 @@ class JobCounts(msgspec.Struct, frozen=True, kw_only=True):
     is_drained: bool
 
 
-class Cost(msgspec.Struct, frozen=True, kw_only=True):
+class FaultCost(msgspec.Struct, frozen=True, kw_only=True):
     """What one fault cost the clients of one store.
 
     Attributes:
@@ -215,9 +215,9 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     measurements: tuple[Measurement, ...] = ()
     availability: tuple[Availability, ...] = ()
     staleness: tuple[StalenessCurve, ...] = ()
-    lanes: tuple[Lanes, ...] = ()
+    lanes: tuple[RequestDiagram, ...] = ()
     cap: tuple[CapDot, ...] = ()
-    costs: tuple[Cost, ...] = ()
+    costs: tuple[FaultCost, ...] = ()
     tables: tuple[Table, ...] = ()
 
     @property

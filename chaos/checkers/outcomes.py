@@ -26,7 +26,7 @@ class Verdict(enum.StrEnum):
     """Faults or load were not as planned, so nothing may be concluded."""
 
 
-def overall(verdicts: Iterable[Verdict]) -> Verdict:
+def worst_verdict(verdicts: Iterable[Verdict]) -> Verdict:
     """FAIL if anything did, else INVALID if anything is, else PASS."""
     found = set(verdicts)
     return next((v for v in (Verdict.FAIL, Verdict.INVALID) if v in found), Verdict.PASS)
@@ -128,7 +128,7 @@ class Rule(NamedTuple):
         )
 
 
-def deciding(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
+def deciding_outcomes(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
     """The outcomes that decide a run, safety rules first; none for a PASS.
 
     A busy machine or a broken lab spoils predictions and latencies. So in a trial with an INVALID
@@ -146,6 +146,6 @@ def deciding(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
     return fails or invalid
 
 
-def verdict_on(rules: Iterable[RuleOutcome]) -> Verdict:
+def verdict_of_run(rules: Iterable[RuleOutcome]) -> Verdict:
     """What all rules of a run say together."""
-    return overall(one.verdict for one in deciding(rules))
+    return worst_verdict(one.verdict for one in deciding_outcomes(rules))

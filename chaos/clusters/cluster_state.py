@@ -6,7 +6,7 @@ from typing import Final, Self, TypeVar
 
 from msgspec import Struct, structs
 
-from chaos.checkers.predictions.availability import READ, is_answered
+from chaos.checkers.predictions.availability import READ, can_be_answered
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.faults.active import ActiveFaults
@@ -158,7 +158,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
                 stand_ins=tuple(other for other in self.nodes if other not in replicas),
             )
             mode = ConsistencyMode(r=majority, w=majority, sloppy=sloppy)
-            return is_answered(placement, mode, READ, node, self.reaches)
+            return can_be_answered(placement, mode, READ, node, self.reaches)
 
         return round(100 * sum(map(has_quorum, primaries)) / len(primaries))
 

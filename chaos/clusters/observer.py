@@ -14,7 +14,7 @@ from chaos.checkers.recordings.recording import (
     HeldValue,
     Placement,
     ReplicaState,
-    in_region,
+    name_in_region,
     region_of,
 )
 from chaos.checkers.recordings.values import text_of
@@ -250,7 +250,7 @@ def first_of_each(nodes: Sequence[str]) -> list[str]:
 def _names(asked: str, entries: object) -> tuple[str, ...]:
     """The lab's names of the nodes that one of them has listed."""
     listed = cast("Sequence[Mapping[str, object]]", entries)
-    return tuple(in_region(region_of(asked), str(entry["node"])) for entry in listed)
+    return tuple(name_in_region(region_of(asked), str(entry["node"])) for entry in listed)
 
 
 def _text(body_base64: str, content_type: str) -> str:

@@ -11,7 +11,7 @@ from typing import ClassVar
 from chaos.checkers.findings import Finding, Findings, collect_findings
 from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.recording import Recording, Trial
-from chaos.checkers.rules.standard import standard
+from chaos.checkers.rules.standard import check_standard_rules
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.experiments.trial.run_plan import play
@@ -89,7 +89,7 @@ class Experiment(ABC):
         """What is checked in each trial: what holds for any single cluster, and `safety`."""
         may_expire = trial.head.settings.get("hinted_handoff") is False
         return (
-            *standard(trial, hints_may_expire=may_expire),
+            *check_standard_rules(trial, hints_may_expire=may_expire),
             *(rule(trial) for rule in self.safety),
         )
 

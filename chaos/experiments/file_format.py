@@ -210,7 +210,7 @@ _PLACES: Final[Mapping[type[Struct], str]] = {
 }
 
 
-def checked(tables: Mapping[str, object]) -> ExperimentFile:
+def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
     """Validate parsed TOML as an experiment. Raises `SettingError`, which locates the mistake."""
     file = _converted(ExperimentFile, tables, "")
     for number, timed in enumerate(file.faults, start=1):

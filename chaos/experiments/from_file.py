@@ -13,19 +13,19 @@ from chaos.checkers.findings import Finding, Table, observe
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window, broken, noticed
+from chaos.checkers.recordings.windows import Window, detected_window, fault_window
 from chaos.checkers.rules import lost_writes
-from chaos.checkers.rules.last_write_wins import lost_updates
-from chaos.checkers.rules.staleness import read_checks, within
-from chaos.checkers.support.messages import listed
-from chaos.checkers.support.missed_writes import acknowledged
-from chaos.checkers.support.objects import part
+from chaos.checkers.rules.last_write_wins import find_lost_updates
+from chaos.checkers.rules.staleness import check_reads, reads_in_window
+from chaos.checkers.support.messages import join_words
+from chaos.checkers.support.missed_writes import acknowledged_writes
+from chaos.checkers.support.objects import select_conflicts
 from chaos.clusters.cluster import OLD_DISKS_REFUSED
 from chaos.experiments.experiment import Expectation, Experiment, each_trial
 from chaos.experiments.file_format import ExperimentFile, FaultTable, Quorum
-from chaos.experiments.measurements.availability import TAIL_S, as_the_ring_says
-from chaos.experiments.measurements.moves import by_phase, what_clients_saw
-from chaos.experiments.measurements.partitions import stale_by_side
+from chaos.experiments.measurements.availability import TAIL_S, check_predicted_availability
+from chaos.experiments.measurements.moves import check_move, measure_phases
+from chaos.experiments.measurements.partitions import measure_stale_reads
 from chaos.experiments.trial.plan import (
     PARTITIONS,
     LoadSpec,
@@ -38,13 +38,13 @@ from chaos.faults.kinds import Scope, kinds_in
 from chaos.faults.links import PAST, CutKind, preferred
 from chaos.faults.schedule import KillTrigger, ScheduledFault
 from chaos.report.words import percent
-from chaos.workloads.counters import Tallies
+from chaos.workloads.counters import DataTypeUpdates
 from chaos.workloads.deletes import Deletes
-from chaos.workloads.multi_key import Batches, Lists, LongLists
+from chaos.workloads.multi_key import Batches, KeyLists, LongKeyLists
 from chaos.workloads.redis_clients import RedisClients
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import Workload
-from chaos.workloads.write_once import Once
+from chaos.workloads.write_once import WriteOnce
 
 _PREDICTABLE_KINDS: Final = frozenset({*kinds_in(Scope.CUT), "kill", "pause"})
 _MEASURES: Final = {
@@ -57,10 +57,10 @@ _WORKLOADS: Final[Mapping[str, Callable[..., Workload]]] = {
     "registers": Registers,
     "deletes": Deletes,
     "batches": Batches,
-    "write-once": Once,
-    "lists": Lists,
-    "long-lists": partial(LongLists, partitions=PARTITIONS),
-    "updates": Tallies,
+    "write-once": WriteOnce,
+    "lists": KeyLists,
+    "long-lists": partial(LongKeyLists, partitions=PARTITIONS),
+    "updates": DataTypeUpdates,
     **{
         name: partial(RedisClients, name=name)
         for name in ("sessions", "counters", "locks", "leases")
@@ -70,7 +70,7 @@ _WORKLOADS: Final[Mapping[str, Callable[..., Workload]]] = {
 OLD_DISK: Final = Rule("a node does not run on an old disk")
 
 
-class FromFile(Experiment):
+class FileExperiment(Experiment):
     """A trial with the faults and quorums of a file, or one for each way to cut links.
 
     If all faults begin and end together, and are splits, cuts, kills or pauses, their duration
@@ -148,9 +148,9 @@ class FromFile(Experiment):
         )
 
 
-def experiment_of(
+def build_experiment(
     file: ExperimentFile, *, name: str, number: str = "", path: str = "", text: str = ""
-) -> FromFile:
+) -> FileExperiment:
     """Build the experiment that a validated file describes."""
     faults = [file.spec(timed) for timed in file.faults]
     expected = [
@@ -159,10 +159,10 @@ def experiment_of(
     is_predictable = _is_noticeable(file) and not _changes_members(file)
     expectations: dict[Expectation, object] = {
         each_trial(partial(_as_expected, quorums=file.quorums)): "costs" in file.report or expected,
-        as_the_ring_says: "availability" in file.report and is_predictable,
-        stale_by_side: "stale-reads" in file.report and is_predictable,
-        what_clients_saw: _changes_members(file),
-        by_phase: "phases" in file.report and not _changes_members(file),
+        check_predicted_availability: "availability" in file.report and is_predictable,
+        measure_stale_reads: "stale-reads" in file.report and is_predictable,
+        check_move: _changes_members(file),
+        measure_phases: "phases" in file.report and not _changes_members(file),
     }
     made = {
         "id": number or name,
@@ -175,12 +175,12 @@ def experiment_of(
         "expect": [expectation for expectation, is_wanted in expectations.items() if is_wanted],
         "safety": [check_old_disk_refused] * any(fault.kind == "old-disk" for fault in faults),
     }
-    if as_the_ring_says in made["expect"]:
+    if check_predicted_availability in made["expect"]:
         made["predicted"] = "Which requests are answered follows from where their keys are."
     given = ("title", "hypothesis", "must_hold", "predicted", "meets")
     made |= {key: getattr(file, key) for key in given if getattr(file, key)}
     fields = {**made, "file": file, "path": path, "text": text}
-    experiment: FromFile = type("FromFile", (FromFile,), fields)()
+    experiment: FileExperiment = type("FromFile", (FileExperiment,), fields)()
     return experiment
 
 
@@ -197,8 +197,8 @@ def _changes_members(file: ExperimentFile) -> bool:
 def _describe_change(file: ExperimentFile) -> list[str]:
     changes = {"join": file.names[len(file.member_names) :], "leave": file.members.leaving}
     when = "Just before the faults" if file.members.before_faults else "Meanwhile"
-    clauses = [f"{listed(nodes)} {verb}" for verb, nodes in changes.items() if nodes]
-    return [f"{when}, an operator lets {listed(clauses)}."] if clauses else []
+    clauses = [f"{join_words(nodes)} {verb}" for verb, nodes in changes.items() if nodes]
+    return [f"{when}, an operator lets {join_words(clauses)}."] if clauses else []
 
 
 def _caption(file: ExperimentFile, timed: FaultTable) -> str:
@@ -223,7 +223,7 @@ def _expectation(quorum: Quorum, measure: str) -> str:
 
 
 def _as_expected(trial: Trial, quorums: Sequence[Quorum]) -> Iterator[Finding]:
-    window = noticed(trial) or broken(trial)
+    window = detected_window(trial) or fault_window(trial)
     assert window is not None
     window = Window(window.from_s, max(window.until_s - TAIL_S, sum(window) / 2))
     rows = []
@@ -232,13 +232,17 @@ def _as_expected(trial: Trial, quorums: Sequence[Quorum]) -> Iterator[Finding]:
         rows.append({"mode": quorum.mode.name} | {n: (shares[n], len(outcomes[n])) for n in shares})
         if clauses := [f"{{{n}_percent}} of {_MEASURES[n]}" for n in shares if outcomes[n]]:
             numbers = {f"{name}_percent": share for name, share in shares.items()}
-            yield observe(f"With {{mode}}, {listed(clauses)}.", mode=quorum.mode.name, **numbers)
+            yield observe(
+                f"With {{mode}}, {join_words(clauses)}.", mode=quorum.mode.name, **numbers
+            )
         for name, (least, most) in quorum.expect.ranges().items():
             rule = Rule(_expectation(quorum, name), _SUBJECTS[name], needs_cases=True)
             count, share = len(outcomes[name]), shares[name]
             holds = share is None or least <= share <= most
             yield rule.judge(trial, count, {f"{name}_percent": share}, holds=holds)
-    description = f"Requests and answered reads from {window.said}, and the acknowledged writes"
+    description = (
+        f"Requests and answered reads from {window.description}, and the acknowledged writes"
+    )
     yield Table("What the faults cost", f"{description} of the whole trial.", rows, "{} % of {}")
 
 
@@ -246,13 +250,13 @@ def _measured(
     trial: Trial, window: Window, quorums: Sequence[Quorum]
 ) -> list[dict[str, list[bool]]]:
     """For each quorum setting, a flag per request: was it refused, a stale read, a lost write?"""
-    values = part(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
-    reads = within(read_checks(values, trial.head.modes), *window)
-    lost = lost_writes.lost(trial).union(*lost_updates(trial).by_place.values())
-    acked = acknowledged(values)
+    values = select_conflicts(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
+    reads = reads_in_window(check_reads(values, trial.head.modes), *window)
+    lost = lost_writes.find_lost_writes(trial).union(*find_lost_updates(trial).lost_by_key.values())
+    acked = acknowledged_writes(values)
     return [
         {
-            "refused": [not op.is_answered for op in window.of(trial) if op.mode == mode],
+            "refused": [not op.is_answered for op in window.select(trial) if op.mode == mode],
             "stale": [read.is_stale for read in reads if read.mode == mode],
             "lost": [op.index in lost for op in acked if op.mode == mode],
         }

@@ -13,17 +13,17 @@ from typing import Final
 from chaos.checkers.findings import Judgement
 from chaos.checkers.recordings.recording import Recording
 from chaos.errors import RecordingError
-from chaos.report.export import junit_of, summary_of
-from chaos.report.notes import Notes
+from chaos.report.export import encode_junit, encode_summary
+from chaos.report.notes import Anomalies
 
 PAGE: Final = "report.html"
 
 
-def build(
+def build_report(
     recording: Recording,
     judgement: Judgement,
     directory: Path,
-    notes: Mapping[str, Notes] | None = None,
+    notes: Mapping[str, Anomalies] | None = None,
 ) -> Path:
     """Write these files into a run's directory, and return the page's path. `notes` are by trial.
 
@@ -31,29 +31,29 @@ def build(
         RecordingError: the directory cannot be written to.
     """
     # Imported here: these need the optional packages of the extra `chaos`, and `export` does not.
-    from chaos.report.gallery import gallery_of
-    from chaos.report.page import page_of
-    from chaos.report.style import rules
-    from chaos.report.svg import png_of
+    from chaos.report.gallery import draw_gallery
+    from chaos.report.page import render_page
+    from chaos.report.style import chart_style
+    from chaos.report.svg import render_png
 
-    with rules():
-        gallery = gallery_of(recording, judgement, notes or {})
-        page = page_of(recording, judgement, gallery)
+    with chart_style():
+        gallery = draw_gallery(recording, judgement, notes or {})
+        page = render_page(recording, judgement, gallery)
         for chart in gallery.charts:
-            picture = png_of(chart, judgement.verdict, simulated=judgement.simulated)
-            write(directory / "charts" / f"{chart.name}.png", picture)
-    export(judgement, directory)
-    write(directory / PAGE, page.encode())
+            picture = render_png(chart, judgement.verdict, simulated=judgement.simulated)
+            write_file(directory / "charts" / f"{chart.name}.png", picture)
+    export_judgement(judgement, directory)
+    write_file(directory / PAGE, page.encode())
     return directory / PAGE
 
 
-def export(judgement: Judgement, directory: Path) -> None:
+def export_judgement(judgement: Judgement, directory: Path) -> None:
     """Write `summary.json` and `junit.xml`. Raises `RecordingError` if that fails."""
-    write(directory / "summary.json", summary_of(judgement))
-    write(directory / "junit.xml", junit_of(judgement))
+    write_file(directory / "summary.json", encode_summary(judgement))
+    write_file(directory / "junit.xml", encode_junit(judgement))
 
 
-def write(path: Path, content: bytes) -> None:
+def write_file(path: Path, content: bytes) -> None:
     """Write a file, its directory too if there is none.
 
     Raises:

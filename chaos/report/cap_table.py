@@ -13,7 +13,7 @@ from chaos.checkers.findings import CapDot, Interval
 from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
 from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
 from chaos.report.tables import TextTable, format_table
-from chaos.report.words import NOTHING, number
+from chaos.report.words import NOTHING, format_number
 
 QUIET: Final = "none"
 """The fault of the trial in which nothing was broken."""
@@ -21,19 +21,19 @@ QUIET: Final = "none"
 LWW: Final = " lww"
 
 
-class Column(NamedTuple):
-    """One column of costs. `of` returns a result's percentage, or None if it was not measured."""
+class CostColumn(NamedTuple):
+    """One column of costs. `percent_of` gives None for what was not measured."""
 
-    of: Callable[[CapDot], float | None]
+    percent_of: Callable[[CapDot], float | None]
     interval_of: Callable[[CapDot], Interval | None]
     name: str
     heading: str
     meaning: str
-    said: str
+    description: str
 
 
 COLUMNS: Final = (
-    Column(
+    CostColumn(
         lambda dot: dot.unavailable,
         lambda dot: dot.unavailable_interval,
         "unanswered",
@@ -41,7 +41,7 @@ COLUMNS: Final = (
         "once the fault was detected",
         "left the most requests without an answer",
     ),
-    Column(
+    CostColumn(
         lambda dot: dot.stale,
         lambda dot: dot.stale_interval,
         "stale reads",
@@ -49,7 +49,7 @@ COLUMNS: Final = (
         "an acknowledged write was missing",
         "had the most stale reads",
     ),
-    Column(
+    CostColumn(
         lambda dot: dot.lost,
         lambda dot: dot.lost_interval,
         "lost",
@@ -60,7 +60,7 @@ COLUMNS: Final = (
 )
 
 
-def under_faults(dots: Sequence[CapDot]) -> list[CapDot]:
+def dots_under_faults(dots: Sequence[CapDot]) -> list[CapDot]:
     """The results of the trials with a fault; if there are none, those of the fault-free trial."""
     return [dot for dot in dots if dot.fault != QUIET] or list(dots)
 
@@ -70,7 +70,7 @@ def quorum_of(dot: CapDot) -> str:
     return dot.mode.removesuffix(LWW)
 
 
-def quorums(dots: Sequence[CapDot]) -> list[str]:
+def rank_quorums(dots: Sequence[CapDot]) -> list[str]:
     """The least available first, over all faults; of equals, the least stale."""
 
     def costs(quorum: str) -> tuple[int, float]:
@@ -81,26 +81,28 @@ def quorums(dots: Sequence[CapDot]) -> list[str]:
     return sorted(dict.fromkeys(map(quorum_of, dots)), key=costs)
 
 
-def rounded(percent: float | None) -> str:
+def format_percent(percent: float | None) -> str:
     """Format as a whole percentage, except below 1 %, so that a small cost is not shown as 0."""
-    return number(percent if percent is None or percent < 1 else round(percent), "%")
+    return format_number(percent if percent is None or percent < 1 else round(percent), "%")
 
 
-def in_words(dots: Sequence[CapDot]) -> str:
+def describe_cap_map(dots: Sequence[CapDot]) -> str:
     """The worst of each column, and whether siblings lost anything."""
-    said = []
+    text = []
     for column in COLUMNS:
-        costs = [column.of(dot) or 0.0 for dot in dots]
+        costs = [column.percent_of(dot) or 0.0 for dot in dots]
         if most := max(costs, default=0.0):
             worst = dots[costs.index(most)]
-            said.append(f"{worst.mode} {column.said}: {rounded(most)} (fault: {worst.fault}).")
+            text.append(
+                f"{worst.mode} {column.description}: {format_percent(most)} (fault: {worst.fault})."
+            )
     with_siblings = (d for d in dots if not d.mode.endswith(LWW) and d.mode != LINEARIZABLE_NAME)
     if not any(dot.lost for dot in with_siblings):
-        said.append("Choices that keep siblings lost nothing.")
-    return " ".join(said)
+        text.append("Choices that keep siblings lost nothing.")
+    return " ".join(text)
 
 
-def sample_in_words(dots: Sequence[CapDot]) -> str:
+def describe_sample(dots: Sequence[CapDot]) -> str:
     """A sentence that gives the sample size: how many requests and keys each row is based on."""
     asked = [dot for dot in dots if dot.requests] or dots
     keys, requests = fmean(dot.keys for dot in asked), fmean(dot.requests for dot in asked)
@@ -110,18 +112,18 @@ def sample_in_words(dots: Sequence[CapDot]) -> str:
     )
 
 
-def format_cost(dot: CapDot, column: Column) -> str:
+def format_cost(dot: CapDot, column: CostColumn) -> str:
     """Format one percentage. Lost writes also show their sample size, which differs by row."""
     has_count = column is COLUMNS[-1] and dot.lost_interval is not None
-    return rounded(column.of(dot)) + f" of {dot.additions:,}" * has_count
+    return format_percent(column.percent_of(dot)) + f" of {dot.additions:,}" * has_count
 
 
-def cells_of(dot: CapDot) -> dict[str, str]:
+def format_cells(dot: CapDot) -> dict[str, str]:
     """The table cells of one result: each percentage with its interval, such as `45 % (36-54)`."""
     return {column.name: _cell(dot, column) for column in COLUMNS}
 
 
-def _cell(dot: CapDot | None, column: Column) -> str:
+def _cell(dot: CapDot | None, column: CostColumn) -> str:
     if dot is None:
         return NOTHING
     interval = column.interval_of(dot)
@@ -129,11 +131,13 @@ def _cell(dot: CapDot | None, column: Column) -> str:
     return format_cost(dot, column) + bounds
 
 
-def tables_of(dots: Sequence[CapDot]) -> list[TextTable]:
+def make_cap_tables(dots: Sequence[CapDot]) -> list[TextTable]:
     """A table for each fault, with the same rows as the chart."""
-    shown = under_faults(dots)
+    shown = dots_under_faults(dots)
     faults = dict.fromkeys(dot.fault for dot in shown)
-    return [_table([dot for dot in shown if dot.fault == one], quorums(shown)) for one in faults]
+    return [
+        _table([dot for dot in shown if dot.fault == one], rank_quorums(shown)) for one in faults
+    ]
 
 
 def _table(dots: Sequence[CapDot], rows: Sequence[str]) -> TextTable:
@@ -148,6 +152,6 @@ def _table(dots: Sequence[CapDot], rows: Sequence[str]) -> TextTable:
         f"The CAP map: {dots[0].fault}",
         "Lost are acknowledged additions to sets: with siblings, and if the last write wins (lww)."
         f" In brackets is the {CONFIDENCE_PERCENT} % interval, for other keys and requests. A 0"
-        f" without one is a promise, which the run checks. {sample_in_words(dots)}",
+        f" without one is a promise, which the run checks. {describe_sample(dots)}",
         map(row, rows),
     )

@@ -5,12 +5,12 @@ from typing import Final
 from rich.console import Console
 from rich.text import Text
 
-from chaos.checkers.history.judging import LEVELS, Judged, decide
+from chaos.checkers.history.judging import LEVELS, HistoryOutcomes, verdict_for_level
 from chaos.checkers.history.reading import History
 from chaos.checkers.outcomes import RuleOutcome, Verdict
-from chaos.checkers.support.messages import counted
 from chaos.report.sentences import describe_outcome
-from chaos.report.words import clean
+from chaos.report.words import printable
+from dynamo.core.reports.wording import pluralize
 
 _SIGNS: Final = {
     Verdict.PASS: ("✔", "PASS", "green"),
@@ -20,11 +20,13 @@ _SIGNS: Final = {
 """The lab's own word for what a recording does not tell is INVALID, but here the file is valid."""
 
 
-def show_checked(console: Console, name: str, history: History, judged: Judged, level: str) -> None:
+def show_history_verdict(
+    console: Console, name: str, history: History, judged: HistoryOutcomes, level: str
+) -> None:
     """Print the verdict on the file `name`, for a store that promises one of `LEVELS`."""
-    sign, verdict, colour = _SIGNS[decide(judged, level)]
+    sign, verdict, colour = _SIGNS[verdict_for_level(judged, level)]
     title = Text(f"{sign} {verdict} ", style=f"bold {colour}")
-    title.append(clean(f"{name}: {_size(history)}"), style="bold")
+    title.append(printable(f"{name}: {_size(history)}"), style="bold")
     console.print(title, soft_wrap=True)
     decisive = [outcome for outcome in judged.rules if outcome.rule in LEVELS[level]]
     others = [outcome for outcome in judged.rules if outcome.rule not in LEVELS[level]]
@@ -42,15 +44,15 @@ def _size(history: History) -> str:
     clients = {operation.client for operation in history.operations}
     keys = {operation.key for operation in history.operations}
     return (
-        f"{counted(len(history.operations), 'operation')} of {counted(len(clients), 'client')}"
-        f" on {counted(len(keys), 'key')}"
+        f"{pluralize(len(history.operations), 'operation')} of {pluralize(len(clients), 'client')}"
+        f" on {pluralize(len(keys), 'key')}"
     )
 
 
 def _show_rule(console: Console, outcome: RuleOutcome) -> None:
     sign, _, colour = _SIGNS[outcome.verdict]
     console.print(Text(sign, style=colour).append(f" {outcome.rule}", style="not dim"))
-    for line in Text(clean(describe_outcome(outcome)), style="dim").wrap(
+    for line in Text(printable(describe_outcome(outcome)), style="dim").wrap(
         console, console.width - 2
     ):
         line.rstrip()

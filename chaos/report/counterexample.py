@@ -12,19 +12,20 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from chaos.checkers.findings import Judgement
-from chaos.checkers.outcomes import Breach, RuleOutcome, deciding
+from chaos.checkers.outcomes import Breach, RuleOutcome, deciding_outcomes
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Recording, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.counters import (
     HINTS_DELIVERED,
     HINTS_STORED,
-    MENDED,
+    KEYS_REPAIRED,
     READ_REPAIRS,
-    rise,
+    counter_rise,
 )
-from chaos.checkers.support.messages import at, counted, listed, told
-from chaos.checkers.support.spans import extent
-from chaos.report.words import short
+from chaos.checkers.support.messages import join_words, key_path
+from chaos.checkers.support.spans import outer_span
+from chaos.report.words import shorten
+from dynamo.core.reports.wording import pluralize
 
 _NEIGHBOURS: Final = 2
 """Requests for the key that are shown before and after each one that the rule names."""
@@ -41,18 +42,18 @@ _WORK: Final = {
     "hints stored": HINTS_STORED,
     "hints delivered": HINTS_DELIVERED,
     "read repairs": READ_REPAIRS,
-    "keys repaired by anti-entropy": MENDED,
+    "keys repaired by anti-entropy": KEYS_REPAIRED,
     "keys copied to new replicas": ("move_keys_copied_total",),
     "tombstones collected": ("tombstones_collected_total",),
 }
 
 
-class Event(NamedTuple):
+class TimelineEntry(NamedTuple):
     """A line of the timeline; `kind` is `fault`, `request`, or `breach` if the rule names it."""
 
     at_s: float
     kind: str
-    said: str
+    description: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,16 +62,16 @@ class Counterexample:
 
     rule: str
     trial: str
-    said: str
+    description: str
     facts: dict[str, str]
-    events: tuple[Event, ...]
+    events: tuple[TimelineEntry, ...]
 
 
-def counterexamples(recording: Recording, judgement: Judgement) -> list[Counterexample]:
+def find_counterexamples(recording: Recording, judgement: Judgement) -> list[Counterexample]:
     """One for each rule that decides a FAIL and names a key or a request."""
     trials = {trial.name: trial for trial in recording.trials}
     found: dict[str, Counterexample] = {}
-    for outcome in deciding(judgement.findings.rules):
+    for outcome in deciding_outcomes(judgement.findings.rules):
         breaches = [one for one in outcome.breaches if one.place or one.operations or one.read]
         if breaches and outcome.trial in trials and outcome.rule not in found:
             found[outcome.rule] = _Case(trials[outcome.trial], breaches).told(outcome)
@@ -111,33 +112,33 @@ class _Case:
         return Counterexample(
             rule=outcome.rule,
             trial=self.trial.name,
-            said=self.breach.description,
-            facts={name: said for name, said in facts.items() if said},
+            description=self.breach.description,
+            facts={name: text for name, text in facts.items() if text},
             events=tuple(sorted(self._events())),
         )
 
     def _key(self) -> str:
         head = self.trial.head
-        said = [at(self.place), *dict.fromkeys(f"mode {one.mode}" for one in self.history)]
+        text = [key_path(self.place), *dict.fromkeys(f"mode {one.mode}" for one in self.history)]
         when = "" if head.mark_s("ordered") is None else " after the move"
-        said += [
+        text += [
             f"primaries{when} {' '.join(one.primaries)}"
             for one in head.placements
             if (one.bucket, one.key) == self.place
         ]
-        return ", ".join(said)
+        return ", ".join(text)
 
     def _around(self) -> dict[str, str]:
         last, found_s, end_s = self.last, self.breach.at_s, self.trial.head.duration_s
         then = Window(found_s or end_s, found_s or end_s) if last is None else _span(last)
-        facts = {"request": told(last), "answer": self._answer(last)} if last else {}
+        facts = {"request": last.label, "answer": self._answer(last)} if last else {}
         before = [one for one in self.acked if one.returned_s < then.from_s]
         write = next(reversed([one for one in before if one in self.named] or before), None)
         facts["earlier write"] = "no write of this key had been acknowledged yet"
         if write:
             earlier = _duration(then.from_s - write.returned_s)
             when = "this request" if last else "the breach" if found_s else "the trial ended"
-            facts["earlier write"] = f"{told(write)}, acknowledged {earlier} before {when}"
+            facts["earlier write"] = f"{write.label}, acknowledged {earlier} before {when}"
         if write and (write in self.named or last is None):
             facts["the cluster at the earlier write"] = self._cluster(_span(write))
         if last or found_s:
@@ -147,7 +148,9 @@ class _Case:
         # What a write left behind shows only in the end.
         until_s = end_s if last and last.is_write else then.until_s
         from_s = next((one.invoked_s for one in (*self.named, write) if one), 0.0)
-        work = {name: rise(self.trial, names, from_s, until_s) for name, names in _WORK.items()}
+        work = {
+            name: counter_rise(self.trial, names, from_s, until_s) for name, names in _WORK.items()
+        }
         done = ", ".join(f"{name}: {count:.0f}" for name, count in work.items() if count)
         facts["background work"] = done and f"{done} (all keys, {from_s:.1f} to {until_s:.1f} s)"
         return facts
@@ -164,45 +167,59 @@ class _Case:
     def _values(self, texts: Sequence[str]) -> str:
         writes = {one.written: one for one in self.history if one.action is Action.PUT}
         names = [
-            f"the value of write #{writes[text].index}" if text in writes else repr(short(text, 80))
+            f"the value of write #{writes[text].index}"
+            if text in writes
+            else repr(shorten(text, 80))
             for text in texts[:4]
         ]
-        return listed(names + [f"{len(texts) - 4} more"] * (len(texts) > 4)) or "no value"
+        return join_words(names + [f"{len(texts) - 4} more"] * (len(texts) > 4)) or "no value"
 
     def _cluster(self, then: Window) -> str:
         """The faults in force when a request was sent, and the nearest changes around it."""
-        active = [one.said for one in self.trial.head.faults if extent(one).holds(then.from_s)]
-        said = [f"In force: {'; '.join(active)}." if active else "No fault was in force."]
+        active = [
+            one.description
+            for one in self.trial.head.faults
+            if outer_span(one).contains(then.from_s)
+        ]
+        text = [f"In force: {'; '.join(active)}." if active else "No fault was in force."]
         changes = self._changes()
         if earlier := [one for one in changes if one.at_s < then.from_s]:
-            ago, what = _duration(then.from_s - earlier[-1].at_s), earlier[-1].said
+            ago, what = _duration(then.from_s - earlier[-1].at_s), earlier[-1].description
             is_told = set(what.split("; ")) == set(active)
-            said.append(f"That began {ago} earlier." if is_told else f"{ago} earlier: {what}.")
+            text.append(f"That began {ago} earlier." if is_told else f"{ago} earlier: {what}.")
         if self._is_moving(then.until_s):
-            said.append("Partitions were moving.")
-        said += [f"During the request: {one.said}." for one in changes if then.holds(one.at_s)]
+            text.append("Partitions were moving.")
+        text += [
+            f"During the request: {one.description}." for one in changes if then.contains(one.at_s)
+        ]
         if later := [one for one in changes if one.at_s >= then.until_s]:
-            said.append(f"{_duration(later[0].at_s - then.until_s)} later: {later[0].said}.")
-        return " ".join(said)
+            text.append(f"{_duration(later[0].at_s - then.until_s)} later: {later[0].description}.")
+        return " ".join(text)
 
     def _is_moving(self, at_s: float) -> bool:
         ordered_s, moved_s = map(self.trial.head.mark_s, ("ordered", "moved"))
         return ordered_s is not None and ordered_s <= at_s <= (moved_s or math.inf)
 
-    def _changes(self) -> list[Event]:
+    def _changes(self) -> list[TimelineEntry]:
         """When faults began and ended, and when the members changed."""
         head = self.trial.head
-        begun = [(fault.began.from_s, fault.said) for fault in head.faults]
-        ended = [(f.ended.until_s, f.said) for f in head.faults if f.ended and f.ended != f.began]
-        events = [Event(m.at_s, "fault", _MARKS[m.name]) for m in head.marks if m.name in _MARKS]
+        begun = [(fault.began.from_s, fault.description) for fault in head.faults]
+        ended = [
+            (f.ended.until_s, f.description) for f in head.faults if f.ended and f.ended != f.began
+        ]
+        events = [
+            TimelineEntry(m.at_s, "fault", _MARKS[m.name]) for m in head.marks if m.name in _MARKS
+        ]
         # A group begins with its first fault and ends with its last.
         for moments, form in ((sorted(begun), "{}"), (sorted(ended)[::-1], "end of “{}”")):
             groups: list[tuple[float, list[str]]] = []
-            for at_s, said in moments:
+            for at_s, text in moments:
                 if not groups or abs(at_s - groups[-1][0]) > _TOGETHER_S:
                     groups.append((at_s, []))
-                groups[-1][1].append(said)
-            events += [Event(at_s, "fault", form.format("; ".join(all_))) for at_s, all_ in groups]
+                groups[-1][1].append(text)
+            events += [
+                TimelineEntry(at_s, "fault", form.format("; ".join(all_))) for at_s, all_ in groups
+            ]
         return sorted(events)
 
     def _held(self) -> str:
@@ -210,12 +227,12 @@ class _Case:
         for state in self.trial.final:
             if (state.bucket, state.key) == self.place and (state.primary or state.digest):
                 texts = [value.text for value in state.values if not value.deleted]
-                said = self._values(texts) if state.digest else "nothing"
+                text = self._values(texts) if state.digest else "nothing"
                 if len(texts) < len(state.values):
-                    said = f"{said} and a tombstone" if texts else "a tombstone"
-                nodes[said, state.digest].append(state.node)
-        held = [f"{' '.join(names)}: {said}" for (said, _), names in nodes.items()]
-        if len({said for said, _ in nodes}) < len(nodes):
+                    text = f"{text} and a tombstone" if texts else "a tombstone"
+                nodes[text, state.digest].append(state.node)
+        held = [f"{' '.join(names)}: {text}" for (text, _), names in nodes.items()]
+        if len({text for text, _ in nodes}) < len(nodes):
             held.append("copies with the same values differ in their metadata or version vector")
         return "; ".join(held)
 
@@ -225,20 +242,20 @@ class _Case:
             named[-1] for one in self.breaches if not one.at_s and (named := self._requests(one))
         ]
         places = {one.place for one in last} | {one.place for one in self.breaches if one.place}
-        said = [f"{len(self.breaches)} in this trial, on {counted(len(places), 'key')}"]
+        text = [f"{len(self.breaches)} in this trial, on {pluralize(len(places), 'key')}"]
         if last:
             sent_s = [one.invoked_s for one in last]
-            said += [
+            text += [
                 f"sent from {min(sent_s):.2f} to {max(sent_s):.2f} s",
-                f"in mode {listed(sorted({one.mode for one in last}))}",
+                f"in mode {join_words(sorted({one.mode for one in last}))}",
                 f"through {' '.join(sorted({one.node for one in last}))}",
             ]
             if moving := sum(self._is_moving(one.returned_s) for one in last):
-                said.append(f"{moving} of them while partitions were moving")
-            said += self._until_fault(last)
+                text.append(f"{moving} of them while partitions were moving")
+            text += self._until_fault(last)
         if nodes := sorted({one.node for one in self.breaches if one.node}):
-            said.append(f"found on {' '.join(nodes)}")
-        return ", ".join(said) if len(self.breaches) > 1 else ""
+            text.append(f"found on {' '.join(nodes)}")
+        return ", ".join(text) if len(self.breaches) > 1 else ""
 
     def _until_fault(self, writes: Sequence[Operation]) -> list[str]:
         """How long before the next fault these writes were answered, if all are writes."""
@@ -253,7 +270,7 @@ class _Case:
         least, most = _duration(min(gaps_s)), _duration(max(gaps_s))
         return [f"each answered between {least} and {most} before the next fault began"]
 
-    def _events(self) -> Iterator[Event]:
+    def _events(self) -> Iterator[TimelineEntry]:
         anchors = self.named or self.acked[-1:]
         shown = list(anchors)
         for position, one in enumerate(self.history):
@@ -261,12 +278,12 @@ class _Case:
                 shown += self.history[max(0, position - _NEIGHBOURS) : position + _NEIGHBOURS + 1]
         for one in dict.fromkeys(shown):
             replacing = "" if one.based_on is None else f" with the context of #{one.based_on}"
-            said = f"{told(one, timed=False)}{replacing}: {self._answer(one)}"
-            yield Event(one.invoked_s, "breach" if one in self.named else "request", said)
+            text = f"{one.short_label}{replacing}: {self._answer(one)}"
+            yield TimelineEntry(one.invoked_s, "breach" if one in self.named else "request", text)
         moments_s = [one.invoked_s for one in anchors]
         if self.breach.at_s is not None:
             moments_s.append(self.breach.at_s)
-            yield Event(self.breach.at_s, "breach", self.breach.description)
+            yield TimelineEntry(self.breach.at_s, "breach", self.breach.description)
         yield from sorted(
             self._changes(),
             key=lambda event: min((abs(event.at_s - at_s) for at_s in moments_s), default=0),

@@ -10,10 +10,10 @@ from chaos.checkers.findings import Judgement
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.report.sentences import describe_comparison, describe_findings, describe_outcome
 from chaos.report.tables import format_table
-from chaos.report.words import banner, clean, label_of, unit_of
+from chaos.report.words import explain_verdict, label_of, printable, unit_of
 
 
-def summary_of(judgement: Judgement) -> bytes:
+def encode_summary(judgement: Judgement) -> bytes:
     """The whole judgement as indented JSON, with the report's words beside the fields."""
     summary, found = msgspec.to_builtins(judgement), judgement.findings
     encoded = summary["findings"]
@@ -27,7 +27,7 @@ def summary_of(judgement: Judgement) -> bytes:
     return msgspec.json.format(msgspec.json.encode(summary), indent=1) + b"\n"
 
 
-def junit_of(judgement: Judgement) -> bytes:
+def encode_junit(judgement: Judgement) -> bytes:
     """A test case for the verdict, and one for each rule and each number held to a prediction.
 
     FAIL becomes a failure and INVALID an error. In a run that is invalid as a whole, numbers that
@@ -36,18 +36,18 @@ def junit_of(judgement: Judgement) -> bytes:
     cases = list(_cases(judgement))
     suite = ElementTree.Element(
         "testsuite",
-        name=clean(f"chaos {judgement.experiment}"),
+        name=printable(f"chaos {judgement.experiment}"),
         tests=str(len(cases)),
         failures=str(sum(_is_failure(case, judgement) for case in cases)),
         errors=str(sum(case.verdict is Verdict.INVALID for case in cases)),
         skipped=str(sum(_is_skipped(case, judgement) for case in cases)),
-        timestamp=clean(judgement.started_at),
+        timestamp=printable(judgement.started_at),
     )
     properties = ElementTree.SubElement(suite, "properties")
     facts = {"seed": str(judgement.seed), "command": judgement.command, **judgement.versions}
     facts |= {"simulated": "true"} if judgement.simulated else {}
     for name, value in facts.items():
-        ElementTree.SubElement(properties, "property", name=clean(name), value=clean(value))
+        ElementTree.SubElement(properties, "property", name=printable(name), value=printable(value))
     for case in cases:
         _add(suite, case, judgement)
     document: bytes = ElementTree.tostring(suite, encoding="utf-8", xml_declaration=True)
@@ -56,13 +56,13 @@ def junit_of(judgement: Judgement) -> bytes:
 
 def _cases(judgement: Judgement) -> Iterator[RuleOutcome]:
     found = judgement.findings
-    said = f"{banner(judgement.verdict, found.rules)} {describe_findings(found)}"
-    yield RuleOutcome(rule="verdict", verdict=judgement.verdict, remark=said)
+    text = f"{explain_verdict(judgement.verdict, found.rules)} {describe_findings(found)}"
+    yield RuleOutcome(rule="verdict", verdict=judgement.verdict, remark=text)
     yield from found.rules
     for one in found.comparisons:
-        name, said = describe_comparison(one)
-        verdict = Verdict.PASS if one.holds else Verdict.FAIL
-        yield RuleOutcome(rule=name, trial=one.trial, verdict=verdict, remark=said)
+        name, text = describe_comparison(one)
+        verdict = Verdict.PASS if one.is_as_predicted else Verdict.FAIL
+        yield RuleOutcome(rule=name, trial=one.trial, verdict=verdict, remark=text)
 
 
 def _is_skipped(case: RuleOutcome, judgement: Judgement) -> bool:
@@ -76,9 +76,9 @@ def _is_failure(case: RuleOutcome, judgement: Judgement) -> bool:
 def _add(suite: ElementTree.Element, case: RuleOutcome, judgement: Judgement) -> None:
     place = ".".join(part for part in ("chaos", judgement.experiment, case.trial) if part)
     element = ElementTree.SubElement(
-        suite, "testcase", classname=clean(place), name=clean(case.rule)
+        suite, "testcase", classname=printable(place), name=printable(case.rule)
     )
-    message = clean(describe_outcome(case))
+    message = printable(describe_outcome(case))
     if _is_skipped(case, judgement):
         ElementTree.SubElement(element, "skipped", message=message)
     elif case.verdict is Verdict.FAIL:

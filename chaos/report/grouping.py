@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from chaos.checkers.outcomes import RuleOutcome, Verdict, overall
-from chaos.checkers.support.messages import counted
+from chaos.checkers.outcomes import RuleOutcome, Verdict, worst_verdict
 from chaos.report.sentences import describe_outcome
+from dynamo.core.reports.wording import pluralize
 
 _ORDER: Final = (Verdict.FAIL, Verdict.INVALID, Verdict.PASS)
 _PAST: Final = {Verdict.INVALID: "Undecided", Verdict.FAIL: "Broken", Verdict.PASS: "Held"}
@@ -14,15 +14,15 @@ _PAST: Final = {Verdict.INVALID: "Undecided", Verdict.FAIL: "Broken", Verdict.PA
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RuleSummary:
-    """A rule with its `outcomes`, the worst first; `verdict` and `said` are of that one."""
+    """A rule with its `outcomes`, the worst first; `verdict` and `description` are of that one."""
 
     name: str
     verdict: Verdict
-    said: str
+    description: str
     outcomes: tuple[RuleOutcome, ...]
 
 
-def rules_of(outcomes: Sequence[RuleOutcome]) -> tuple[RuleSummary, ...]:
+def summarize_rules(outcomes: Sequence[RuleOutcome]) -> tuple[RuleSummary, ...]:
     """Each rule once, the worst first."""
     names = dict.fromkeys(outcome.rule for outcome in outcomes)
     grouped = [_rule(name, [one for one in outcomes if one.rule == name]) for name in names]
@@ -31,16 +31,18 @@ def rules_of(outcomes: Sequence[RuleOutcome]) -> tuple[RuleSummary, ...]:
 
 def _rule(name: str, outcomes: Sequence[RuleOutcome]) -> RuleSummary:
     worst_first = sorted(outcomes, key=lambda outcome: _ORDER.index(outcome.verdict))
-    said = describe_outcome(worst_first[0])
+    text = describe_outcome(worst_first[0])
     if len(outcomes) > 1:
         like_it = [one for one in outcomes if one.verdict is worst_first[0].verdict]
         first = worst_first[0]
         count = "all" if len(like_it) == len(outcomes) else f"{len(like_it)} of"
         where = f"In trial “{first.trial}”: " if first.trial else ""
-        said = f"{_PAST[first.verdict]} in {count} {counted(len(outcomes), 'trial')}. {where}{said}"
+        text = (
+            f"{_PAST[first.verdict]} in {count} {pluralize(len(outcomes), 'trial')}. {where}{text}"
+        )
     return RuleSummary(
         name=name,
-        verdict=overall(outcome.verdict for outcome in outcomes),
-        said=said,
+        verdict=worst_verdict(outcome.verdict for outcome in outcomes),
+        description=text,
         outcomes=tuple(worst_first),
     )

@@ -4,11 +4,11 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Notes:
+class Anomalies:
     """The indexes of a trial's stale reads and lost writes; None if they were not checked."""
 
     stale: frozenset[int] | None = None
     lost: frozenset[int] | None = None
 
 
-NO_NOTES = Notes()
+NO_ANOMALIES = Anomalies()

@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import Final
 
 from chaos.checkers.findings import Judgement
-from chaos.checkers.outcomes import deciding, overall
-from chaos.report.build import PAGE, write
-from chaos.report.page import environment
-from chaos.report.words import banner
+from chaos.checkers.outcomes import deciding_outcomes, worst_verdict
+from chaos.report.build import PAGE, write_file
+from chaos.report.page import make_jinja_environment
+from chaos.report.words import explain_verdict
 
 OVERVIEW: Final = "index.html"
 
@@ -19,12 +19,12 @@ def build_overview(title: str, judgements: Sequence[Judgement], directory: Path)
     Raises:
         RecordingError: the directory cannot be written to.
     """
-    verdict = overall(judgement.verdict for judgement in judgements)
-    entries = [(one, deciding(one.findings.rules)) for one in judgements]
-    meaning = banner(
+    verdict = worst_verdict(judgement.verdict for judgement in judgements)
+    entries = [(one, deciding_outcomes(one.findings.rules)) for one in judgements]
+    meaning = explain_verdict(
         verdict, [one for _, all_ in entries for one in all_ if one.verdict is verdict]
     )
-    template = environment().get_template("overview.html.j2")
+    template = make_jinja_environment().get_template("overview.html.j2")
     page = template.render(title=title, verdict=verdict, meaning=meaning, entries=entries, to=PAGE)
-    write(directory / OVERVIEW, page.encode())
+    write_file(directory / OVERVIEW, page.encode())
     return directory / OVERVIEW

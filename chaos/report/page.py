@@ -11,26 +11,26 @@ from msgspec.structs import astuple
 from chaos.checkers.findings import Judgement, Measurement
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Recording, Trial
-from chaos.checkers.support.messages import counted
 from chaos.faults.links import PAST, CutKind
-from chaos.report.counterexample import counterexamples
+from chaos.report.counterexample import find_counterexamples
 from chaos.report.gallery import Gallery
-from chaos.report.grouping import rules_of
+from chaos.report.grouping import summarize_rules
 from chaos.report.sentences import describe_findings, describe_outcome
 from chaos.report.style import Chart
-from chaos.report.svg import svg_of
+from chaos.report.svg import render_svg
 from chaos.report.tables import format_table
-from chaos.report.times import load_of
+from chaos.report.times import load_requests
 from chaos.report.words import (
     SIGNS,
     SIMULATED_RUN_NOTE,
-    apart,
-    banner,
-    clean,
+    explain_verdict,
+    format_error,
+    format_number,
     label_of,
-    number,
+    printable,
     unit_of,
 )
+from dynamo.core.reports.wording import pluralize
 
 _OPEN_TRIALS_MAX = 3
 _PROBLEMS_MAX = 20
@@ -65,30 +65,30 @@ class _Section:
     problems: tuple[str, ...]
 
 
-def page_of(recording: Recording, judgement: Judgement, gallery: Gallery) -> str:
+def render_page(recording: Recording, judgement: Judgement, gallery: Gallery) -> str:
     """The whole page; all text from outside is escaped."""
     found = judgement.findings
     return (
-        environment()
+        make_jinja_environment()
         .get_template("page.html.j2")
         .render(
             judgement=judgement,
             tables=[format_table(*astuple(table)) for table in found.tables],
-            meaning=banner(judgement.verdict, found.rules),
-            counterexamples=counterexamples(recording, judgement),
-            rules=rules_of(found.rules),
+            meaning=explain_verdict(judgement.verdict, found.rules),
+            counterexamples=find_counterexamples(recording, judgement),
+            rules=summarize_rules(found.rules),
             figures=[one for one in found.measurements if _is_of_run(one, recording)],
             facts=_facts(recording, judgement),
             n=max((m.n for trial in recording.trials for m in trial.head.modes), default=3),
             simulated=SIMULATED_RUN_NOTE if judgement.simulated else "",
-            lead=gallery.lead and _picture(gallery.lead),
-            pictures=_pictures(gallery.of_run, gallery),
+            lead=gallery.lead_chart and _picture(gallery.lead_chart),
+            pictures=_pictures(gallery.run_charts, gallery),
             sections=list(_sections(recording, judgement, gallery)),
         )
     )
 
 
-def environment() -> jinja2.Environment:
+def make_jinja_environment() -> jinja2.Environment:
     """Templates of pages; whatever is put into one is escaped."""
     made = jinja2.Environment(
         loader=jinja2.PackageLoader("chaos.report", "."),
@@ -98,7 +98,7 @@ def environment() -> jinja2.Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    made.filters.update(number=number, apart=apart, label=label_of, unit=unit_of)
+    made.filters.update(number=format_number, apart=format_error, label=label_of, unit=unit_of)
     made.filters.update(sentence=describe_outcome, observed=describe_findings)
     made.globals.update(
         css=Markup(files("chaos.report").joinpath("page.css").read_text()), sign=SIGNS
@@ -113,16 +113,16 @@ def _is_of_run(figure: Measurement, recording: Recording) -> bool:
 
 def _printable(value: object) -> object:
     """Remove unprintable characters from all text that is not our own markup."""
-    return clean(value) if isinstance(value, str) and not isinstance(value, Markup) else value
+    return printable(value) if isinstance(value, str) and not isinstance(value, Markup) else value
 
 
 def _picture(chart: Chart) -> _Picture:
-    return _Picture(chart=chart, svg=Markup(svg_of(chart)))
+    return _Picture(chart=chart, svg=Markup(render_svg(chart)))
 
 
 def _pictures(charts: Iterable[Chart], gallery: Gallery) -> tuple[_Picture, ...]:
     """Render the charts, except for the lead chart, which is already at the top of the page."""
-    return tuple(_picture(chart) for chart in charts if chart is not gallery.lead)
+    return tuple(_picture(chart) for chart in charts if chart is not gallery.lead_chart)
 
 
 def _facts(recording: Recording, judgement: Judgement) -> dict[str, str]:
@@ -131,7 +131,7 @@ def _facts(recording: Recording, judgement: Judgement) -> dict[str, str]:
         "experiment": judgement.experiment,
         "started": judgement.started_at,
         "seed": str(judgement.seed),
-        "requests": f"{operations:,} in {counted(len(recording.trials), 'trial')}",
+        "requests": f"{operations:,} in {pluralize(len(recording.trials), 'trial')}",
         **judgement.versions,
     }
 
@@ -145,7 +145,7 @@ def _sections(recording: Recording, judgement: Judgement, gallery: Gallery) -> I
             trial=trial,
             opened=few or broken or number_ == 0,
             facts=_facts_of(trial),
-            rules=tuple(one for rule in rules_of(outcomes) for one in rule.outcomes),
+            rules=tuple(one for rule in summarize_rules(outcomes) for one in rule.outcomes),
             figures=tuple(
                 one
                 for one in judgement.findings.measurements
@@ -161,10 +161,10 @@ def _facts_of(trial: Trial) -> dict[str, str]:
     facts = {
         "nodes": " ".join(head.nodes),
         "modes": ", ".join(mode.name for mode in head.modes),
-        "lasted": number(head.duration_s, "s"),
+        "lasted": format_number(head.duration_s, "s"),
         "requests": f"{len(trial.operations):,}",
     }
-    if others := len(trial.operations) - len(load_of(trial)):
+    if others := len(trial.operations) - len(load_requests(trial)):
         facts["requests"] += (
             f", of which {others:,} come before or after the load and are not drawn"
         )
@@ -175,5 +175,5 @@ def _facts_of(trial: Trial) -> dict[str, str]:
         facts["hints"] = ", ".join(f"{count:,} {name}" for name, count in head.hints.items())
     if head.settings:
         facts["settings"] = ", ".join(f"{name} = {value}" for name, value in head.settings.items())
-    facts |= {_LABELS.get(name, name): number(value) for name, value in head.figures.items()}
+    facts |= {_LABELS.get(name, name): format_number(value) for name, value in head.figures.items()}
     return facts

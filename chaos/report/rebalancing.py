@@ -10,7 +10,17 @@ from typing import Final, NamedTuple
 
 from matplotlib.ticker import PercentFormatter
 
-from chaos.report.style import FAIL, INK, OK, Chart, KeyLine, beside, panel, rules, sheet
+from chaos.report.style import (
+    FAIL,
+    INK,
+    OK,
+    Chart,
+    LegendLine,
+    add_legend,
+    add_panel,
+    chart_style,
+    make_figure,
+)
 from chaos.report.tables import TextTable, format_table
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.ids import NodeId
@@ -25,7 +35,7 @@ ADDED, LOST = "one node is added", "one node is lost"
 _CURVES: Final = (("hash mod N", "●", FAIL), ("the ring", "●", OK), ("least possible", "╌", INK))
 
 
-class Moved(NamedTuple):
+class MovedPercentages(NamedTuple):
     """Percentages of all replicas.
 
     `least` is what a lost node held, or a new node's even share, rounded down to whole partitions.
@@ -36,7 +46,7 @@ class Moved(NamedTuple):
     least: float
 
 
-def moved(size: int) -> dict[str, Moved]:
+def compute_moves(size: int) -> dict[str, MovedPercentages]:
     """What moves if a cluster of this size gains a node, or loses the one that holds most."""
     *nodes, newcomer = (NodeId(f"n{number}") for number in range(1, size + 2))
     ring = _dealt([()] * PARTITIONS, nodes)
@@ -45,7 +55,7 @@ def moved(size: int) -> dict[str, Moved]:
     least = {ADDED: loads.total() // (size + 1), LOST: held}
     changes = {ADDED: [*nodes, newcomer], LOST: [node for node in nodes if node != fullest]}
     return {
-        change: Moved(
+        change: MovedPercentages(
             modulo=_percent_new(_modulo(nodes) * len(after), _modulo(after) * size),
             ring=_percent_new(ring, _dealt(ring, after)),
             least=100 * least[change] / loads.total(),
@@ -69,14 +79,16 @@ def _percent_new(before: Sequence[Replicas], after: Sequence[Replicas]) -> float
     return 100 * new / sum(map(len, after))
 
 
-@rules()
-def rebalancing() -> tuple[Chart, list[TextTable]]:
+@chart_style()
+def draw_rebalancing() -> tuple[Chart, list[TextTable]]:
     """The picture for all `SIZES`, and a table for each change."""
-    found = [moved(size) for size in SIZES]
-    figure, tables = sheet(3.7), []
+    found = [compute_moves(size) for size in SIZES]
+    figure, tables = make_figure(3.7), []
     for place, change in enumerate((ADDED, LOST)):
         title, shares = f"Replicas that move when {change}", [one[change] for one in found]
-        axes = panel(figure, top_in=0.4, height_in=2.75, left_in=0.7 + 4.4 * place, width_in=3.8)
+        axes = add_panel(
+            figure, top_in=0.4, height_in=2.75, left_in=0.7 + 4.4 * place, width_in=3.8
+        )
         for curve, (_, sign, colour) in zip(zip(*shares, strict=True), _CURVES, strict=True):
             axes.plot(SIZES, curve, "o-" if sign == "●" else "--", color=colour, markersize=4)
         axes.set(title=title, ylim=(0, 100), xticks=SIZES)
@@ -89,5 +101,7 @@ def rebalancing() -> tuple[Chart, list[TextTable]]:
             for size, one in zip(SIZES, shares, strict=True)
         )
         tables.append(format_table(title, "", rows))
-    beside(axes, [KeyLine(*curve) for curve in _CURVES])
-    return Chart(name="ring", heading="Modulo against the ring", said="", figure=figure), tables
+    add_legend(axes, [LegendLine(*curve) for curve in _CURVES])
+    return Chart(
+        name="ring", heading="Modulo against the ring", description="", figure=figure
+    ), tables

@@ -4,11 +4,12 @@ from collections.abc import Mapping, Sequence
 from string import Formatter
 from typing import Final
 
-from chaos.checkers.findings import Availability, Cost, Findings, Measurement, StalenessCurve
+from chaos.checkers.findings import Availability, FaultCost, Findings, Measurement, StalenessCurve
 from chaos.checkers.outcomes import RuleOutcome
-from chaos.checkers.support.messages import counted, listed
-from chaos.report.cap_table import in_words
-from chaos.report.words import label_of, number, split_unit, unit_of
+from chaos.checkers.support.messages import join_words
+from chaos.report.cap_table import describe_cap_map
+from chaos.report.words import format_number, label_of, split_unit, unit_of
+from dynamo.core.reports.wording import pluralize
 
 CASES_MAX: Final = 3
 """Breaches that a sentence spells out, and reasons why it is unknown. It counts the rest."""
@@ -19,8 +20,8 @@ _SIDES_MAX: Final = 3
 def describe_outcome(outcome: RuleOutcome) -> str:
     """Such as `2 breaches in 40 keys (limit: 30 s): FIRST; SECOND`, or `40 keys checked`."""
     named = ((*split_unit(name), value) for name, value in outcome.numbers.items())
-    numbers = ", ".join(f"{label}: {number(value, unit)}" for label, unit, value in named)
-    cases, count = counted(outcome.checked, outcome.subject), len(outcome.breaches)
+    numbers = ", ".join(f"{label}: {format_number(value, unit)}" for label, unit, value in named)
+    cases, count = pluralize(outcome.checked, outcome.subject), len(outcome.breaches)
     head = (
         f"{cases} checked" if outcome.subject and (outcome.checked or not outcome.unknown) else ""
     )
@@ -45,8 +46,8 @@ def describe_comparison(one: Measurement | Availability) -> tuple[str, str]:
         name = f"availability of {one.mode}, side {one.side}, {one.action}s"
         unit, sample = "%", f" of {one.requests:,}"
     return name, (
-        f"measured {number(one.measured, unit)}{sample}, predicted {number(one.predicted, unit)},"
-        f" may differ by {number(one.tolerance)}"
+        f"measured {format_number(one.measured, unit)}{sample}, predicted"
+        f" {format_number(one.predicted, unit)}, may differ by {format_number(one.tolerance)}"
     )
 
 
@@ -59,7 +60,7 @@ def describe_findings(found: Findings) -> str:
     """
     sums = {
         "availability": describe_availability(found.availability),
-        "cap": in_words(found.cap),
+        "cap": describe_cap_map(found.cap),
         "costs": _describe_costs(found.costs),
         "staleness": _describe_staleness(found.staleness),
     }
@@ -71,10 +72,13 @@ def _fill(template: str, values: Mapping[str, object]) -> str:
     for literal, name, noun, _ in Formatter().parse(template):
         value, unit = (values[name], split_unit(name)[1]) if name else ("", "")
         if isinstance(value, Mapping):  # numbers by what they were measured with
-            items = [" ".join(filter(None, [number(n, unit), noun, of])) for of, n in value.items()]
-            value = listed(items) or "none"
+            items = [
+                " ".join(filter(None, [format_number(n, unit), noun, of]))
+                for of, n in value.items()
+            ]
+            value = join_words(items) or "none"
         elif isinstance(value, int | float | None):
-            value = counted(round(value or 0), noun) if noun else number(value, unit)
+            value = pluralize(round(value or 0), noun) if noun else format_number(value, unit)
         text += f"{literal}{value}"
     return text
 
@@ -85,24 +89,24 @@ def describe_availability(rows: Sequence[Availability]) -> str:
         return "No request was sent while a fault was known."
     places = dict.fromkeys((row.trial, row.side) for row in rows)
     if len(places) > _SIDES_MAX:
-        said = [_describe_side(rows, "")]
+        text = [_describe_side(rows, "")]
     else:
-        said = [
+        text = [
             _describe_side(
                 [row for row in rows if (row.trial, row.side) == place], f"On side {place[1]}"
             )
             for place in places
         ]
-    said[0] = f"Once the nodes had detected the fault: {said[0][0].lower()}{said[0][1:]}"
+    text[0] = f"Once the nodes had detected the fault: {text[0][0].lower()}{text[0][1:]}"
     apart = [abs(row.measured - row.predicted) for row in rows if row.predicted is not None]
     if apart:
         most = max(apart)
-        said.append(
+        text.append(
             "These shares are exactly as predicted."
             if round(most, 1) == 0
             else f"The predictions are off by at most {most:.1f} percentage points."
         )
-    return " ".join(said)
+    return " ".join(text)
 
 
 def _describe_side(rows: Sequence[Availability], where: str) -> str:
@@ -117,12 +121,12 @@ def _describe_side(rows: Sequence[Availability], where: str) -> str:
         for mode, row in worst.items()
         if row.measured < 100
     ]
-    said = [f"all requests were answered with {listed(whole)}"] if whole else []
-    said += [f"the lowest share answered was {listed(partly)}"] if partly else []
-    return f"{where or 'Over all sides'}, {'; '.join(said)}."
+    text = [f"all requests were answered with {join_words(whole)}"] if whole else []
+    text += [f"the lowest share answered was {join_words(partly)}"] if partly else []
+    return f"{where or 'Over all sides'}, {'; '.join(text)}."
 
 
-def _describe_costs(costs: Sequence[Cost]) -> str:
+def _describe_costs(costs: Sequence[FaultCost]) -> str:
     sentences = []
     for store in dict.fromkeys(cost.store for cost in costs):
         own = [cost for cost in costs if cost.store == store]
@@ -149,6 +153,6 @@ def _describe_staleness(curves: Sequence[StalenessCurve]) -> str:
     ]
     return (
         f"From {points[0].after_ms:g} to {points[-1].after_ms:g} ms after the acknowledgement the"
-        f" share of reads that saw the write was {listed(spans)}; at most"
+        f" share of reads that saw the write was {join_words(spans)}; at most"
         f" {max(point.error for point in points):.1f} points from what the delays predict."
     )

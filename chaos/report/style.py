@@ -17,7 +17,7 @@ from matplotlib.figure import Figure
 
 from chaos.checkers.recordings.recording import Outcome
 from chaos.report.tables import TextTable
-from chaos.report.words import clean
+from chaos.report.words import printable
 
 INK = "#1f2933"
 MUTED = "#66707c"
@@ -114,25 +114,25 @@ _RULES: Final[dict[str, object]] = {
 
 
 @contextmanager
-def rules() -> Iterator[None]:
+def chart_style() -> Iterator[None]:
     """Matplotlib's settings; draw and save every chart inside."""
     with mpl.rc_context(mpl.RcParams(_RULES)):
         yield
 
 
 @dataclass(frozen=True, slots=True)
-class Tips:
+class Tooltips:
     """The tooltips of a chart's parts."""
 
     by_gid: dict[str, str] = field(default_factory=dict)
 
-    def on(self, artist: Artist, said: str | Mapping[str, str]) -> None:
+    def attach(self, artist: Artist, text: str | Mapping[str, str]) -> None:
         """Give a part a sentence, or its row of the chart's table."""
-        if not isinstance(said, str):
-            said = ", ".join(f"{column}: {cell}" for column, cell in said.items())
+        if not isinstance(text, str):
+            text = ", ".join(f"{column}: {cell}" for column, cell in text.items())
         gid = f"tip{len(self.by_gid)}"
         artist.set_gid(gid)
-        self.by_gid[gid] = clean(said)
+        self.by_gid[gid] = printable(text)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -141,13 +141,13 @@ class Chart:
 
     name: str
     heading: str
-    said: str
+    description: str
     figure: Figure
-    tips: Tips = field(default_factory=Tips)
+    tips: Tooltips = field(default_factory=Tooltips)
     data: TextTable | None = None
 
 
-class KeyLine(NamedTuple):
+class LegendLine(NamedTuple):
     """A line of a legend; `sign` is a shape in the colour that the text explains."""
 
     text: str
@@ -157,7 +157,7 @@ class KeyLine(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class PanelRow:
     """One of several panels that share the axis of time."""
 
     title: str
@@ -165,8 +165,8 @@ class Row:
     draw: Callable[[Axes], None]
 
 
-def stacked(
-    rows: Sequence[Row],
+def stack_panels(
+    rows: Sequence[PanelRow],
     *,
     from_s: float,
     until_s: float,
@@ -176,11 +176,11 @@ def stacked(
     """Stack the rows over one shared time axis, with a left margin wide enough for `names`."""
     left_in = max(LEFT_IN, _LETTER_IN * max(map(len, names), default=0))
     height_in = sum(row.height_in + _TITLE_IN for row in rows) + _FOOT_IN
-    figure = sheet(height_in)
+    figure = make_figure(height_in)
     top_in = 0.0
     for number, row in enumerate(rows, start=1):
         top_in += _TITLE_IN
-        axes = panel(figure, top_in=top_in, height_in=row.height_in, left_in=left_in)
+        axes = add_panel(figure, top_in=top_in, height_in=row.height_in, left_in=left_in)
         axes.set_xlim(from_s, until_s)
         axes.set_title(row.title)
         row.draw(axes)
@@ -192,12 +192,12 @@ def stacked(
     return figure
 
 
-def sheet(height_in: float, width_in: float = WIDTH_IN) -> Figure:
+def make_figure(height_in: float, width_in: float = WIDTH_IN) -> Figure:
     """An empty figure; there is no global state of pyplot behind it."""
     return Figure(figsize=(width_in, height_in), facecolor=PAPER)
 
 
-def panel(
+def add_panel(
     figure: Figure,
     *,
     top_in: float,
@@ -213,7 +213,7 @@ def panel(
     return figure.add_axes(box)
 
 
-def write(
+def write_text(
     axes: Axes, text: str, at: Point, offset_pt: Point, relative: str = "", **looks: object
 ) -> None:
     """Text near a point. `relative` names the coordinates, `x` or `y`, that go from 0 to 1."""
@@ -222,16 +222,16 @@ def write(
     note.set(**looks)
 
 
-def beside(axes: Axes, lines: Sequence[KeyLine]) -> None:
+def add_legend(axes: Axes, lines: Sequence[LegendLine]) -> None:
     """A legend right of the axes."""
     for number, line in enumerate(lines):
         for text, colour, left_pt in ((line.sign, line.colour, 8), (line.text, line.ink, 19)):
             offset_pt = (left_pt if line.sign else 8, -_KEY_LINE_PT * number)
             if text:
-                write(axes, text, (1, 1), offset_pt, "xy", va="top", size=8.6, color=colour)
+                write_text(axes, text, (1, 1), offset_pt, "xy", va="top", size=8.6, color=colour)
 
 
-def bare(axes: Axes) -> None:
+def hide_axes(axes: Axes) -> None:
     """Remove spines and ticks."""
     axes.set_xticks([])
     axes.set_yticks([])

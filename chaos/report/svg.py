@@ -11,7 +11,7 @@ from typing import Final
 from matplotlib.transforms import Bbox
 
 from chaos.checkers.outcomes import Verdict
-from chaos.report.style import INK, THEMED, WIDTH_IN, Chart, rules
+from chaos.report.style import INK, THEMED, WIDTH_IN, Chart, chart_style
 from chaos.report.words import SIMULATED_RUN_NOTE
 
 _RASTER_DPI = 150
@@ -30,7 +30,7 @@ _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 _SIZE = re.compile(r'<svg\b[^>]*?viewBox="([^"]+)"[^>]*>', re.DOTALL)
 
 
-def svg_of(chart: Chart) -> str:
+def render_svg(chart: Chart) -> str:
     """An inline `<svg>`: its ids are unique in the page, and the page sets its size and colours."""
     drawn = io.StringIO()
     with _quietly():
@@ -46,7 +46,7 @@ def svg_of(chart: Chart) -> str:
     return _UNPRINTABLE.sub("·", _themed(_titled(_sized(named, chart), chart)))
 
 
-def png_of(chart: Chart, verdict: Verdict | None = None, *, simulated: bool = False) -> bytes:
+def render_png(chart: Chart, verdict: Verdict | None = None, *, simulated: bool = False) -> bytes:
     """Render a chart as a standalone PNG, with the run's verdict at the top if one is given."""
     drawn = io.BytesIO()
     with _quietly():
@@ -76,7 +76,7 @@ def png_of(chart: Chart, verdict: Verdict | None = None, *, simulated: bool = Fa
 
 @contextmanager
 def _quietly() -> Iterator[None]:
-    with rules(), warnings.catch_warnings():
+    with chart_style(), warnings.catch_warnings():
         # A key or an error may hold any letter; one that the font lacks is drawn as a box.
         warnings.filterwarnings("ignore", message="Glyph .* missing from")
         yield
@@ -90,9 +90,9 @@ def _sized(drawn: str, chart: Chart) -> str:
 
 
 def _titled(drawn: str, chart: Chart) -> str:
-    for gid, said in chart.tips.by_gid.items():
+    for gid, text in chart.tips.by_gid.items():
         opening = f'<g id="{chart.name}-{gid}">'
-        drawn = drawn.replace(opening, f"{opening}<title>{escape(said)}</title>", 1)
+        drawn = drawn.replace(opening, f"{opening}<title>{escape(text)}</title>", 1)
     return drawn
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from chaos.report.words import number, split_unit
+from chaos.report.words import format_number, split_unit
 
 
 class TextTable(NamedTuple):
@@ -22,8 +22,8 @@ def format_table(
 
     def format_cell(value: object) -> str:
         if isinstance(value, tuple):
-            return "" if None in value else pair_template.format(*map(number, value))
-        return number(value) if isinstance(value, int | float) else str(value or "")
+            return "" if None in value else pair_template.format(*map(format_number, value))
+        return format_number(value) if isinstance(value, int | float) else str(value or "")
 
     rows = list(records)
     columns = tuple(", ".join(filter(None, split_unit(name))) for name in (rows[0] if rows else ()))

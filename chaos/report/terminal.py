@@ -13,12 +13,28 @@ from rich.text import Text
 from chaos.checkers.findings import Availability, Judgement, Measurement
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Recording, Trial
-from chaos.report.cap_table import tables_of
-from chaos.report.counterexample import counterexamples
-from chaos.report.grouping import rules_of
+from chaos.report.cap_table import make_cap_tables
+from chaos.report.counterexample import find_counterexamples
+from chaos.report.grouping import summarize_rules
 from chaos.report.sentences import describe_findings
-from chaos.report.times import answered_by_bin, bins_of, fault_spans, load_of, modes_of, until_s
-from chaos.report.words import NOTHING, SIGNS, apart, banner, clean, label_of, number, unit_of
+from chaos.report.times import (
+    answered_by_bin,
+    fault_spans,
+    load_requests,
+    make_bins,
+    modes_of,
+    trial_end_s,
+)
+from chaos.report.words import (
+    NOTHING,
+    SIGNS,
+    explain_verdict,
+    format_error,
+    format_number,
+    label_of,
+    printable,
+    unit_of,
+)
 
 _COLOURS: Final[dict[Verdict, str]] = {
     Verdict.PASS: "green",
@@ -30,7 +46,9 @@ _BINS_MAX = 48
 _TRIALS_MAX = 3
 
 
-def show(console: Console, recording: Recording, judgement: Judgement, page: Path | None) -> None:
+def show_judgement(
+    console: Console, recording: Recording, judgement: Judgement, page: Path | None
+) -> None:
     """Print the verdict and what it rests on."""
     body = Group(*_body(recording, judgement))
     title = _verdict(judgement)
@@ -45,7 +63,7 @@ def show(console: Console, recording: Recording, judgement: Judgement, page: Pat
     console.print(_line("again  ", judgement.command), soft_wrap=True)
 
 
-def summarise(
+def show_overview(
     console: Console, title: str, judgements: Sequence[Judgement], overview: Path
 ) -> None:
     """Print a line for each of several runs."""
@@ -53,7 +71,9 @@ def summarise(
     for judgement in judgements:
         table.add_row(_verdict(judgement))
         if judgement.verdict is not Verdict.PASS:
-            table.add_row(Text(f"  {clean(banner(judgement.verdict, judgement.findings.rules))}"))
+            table.add_row(
+                Text(f"  {printable(explain_verdict(judgement.verdict, judgement.findings.rules))}")
+            )
     console.print()
     console.print(Text(f"{title}, all together", style="bold"))
     console.print(table)
@@ -63,26 +83,26 @@ def summarise(
 def _verdict(judgement: Judgement) -> Text:
     sign, colour = SIGNS[judgement.verdict], _COLOURS[judgement.verdict]
     text = Text(f"{sign} {judgement.verdict.upper()} ", style=f"bold {colour}")
-    return text.append(clean(judgement.title), style="bold")
+    return text.append(printable(judgement.title), style="bold")
 
 
-def _line(name: str, said: str) -> Text:
-    return Text(name, style="dim").append(clean(said), style="not dim")
+def _line(name: str, text: str) -> Text:
+    return Text(name, style="dim").append(printable(text), style="not dim")
 
 
 def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType]:
     found = judgement.findings
     story = {
-        "": banner(judgement.verdict, found.rules),
+        "": explain_verdict(judgement.verdict, found.rules),
         "hypothesis": judgement.hypothesis,
         "faults": judgement.faults,
         "predicted": judgement.predicted,
         "observed": describe_findings(found),
     }
     yield _facts(story)
-    for one in counterexamples(recording, judgement)[:1]:
-        yield _heading(f"Counterexample, from trial {clean(one.trial)}")
-        yield _facts({"rule": one.rule, "breach": one.said, **one.facts})
+    for one in find_counterexamples(recording, judgement)[:1]:
+        yield _heading(f"Counterexample, from trial {printable(one.trial)}")
+        yield _facts({"rule": one.rule, "breach": one.description, **one.facts})
     yield _heading("Rules")
     yield _rules(judgement)
     figures = [figure for figure in found.measurements if figure.measured is not None]
@@ -92,9 +112,9 @@ def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType
     if found.availability:
         yield _heading("Answered once the fault was detected, % (predicted)")
         yield from _availability(found.availability)
-    trials = [trial for trial in recording.trials if load_of(trial)]
+    trials = [trial for trial in recording.trials if load_requests(trial)]
     for trial in trials[:_TRIALS_MAX]:
-        yield _heading(f"Answered over time, {clean(trial.name)}")
+        yield _heading(f"Answered over time, {printable(trial.name)}")
         yield _sparklines(trial)
     if len(trials) > _TRIALS_MAX:
         yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the page", style="dim")
@@ -102,7 +122,7 @@ def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType
 
 
 def _cap_map(judgement: Judgement) -> Iterator[RenderableType]:
-    for found in tables_of(judgement.findings.cap):
+    for found in make_cap_tables(judgement.findings.cap):
         yield _heading(found.title + " (simulated)" * judgement.simulated)
         table = Table(*found.columns, box=None, pad_edge=False, header_style="dim")
         for row in found.rows:
@@ -123,21 +143,21 @@ def _facts(facts: Mapping[str, str]) -> Table:
     table = _plain_table()
     table.add_column(style="dim", no_wrap=True)
     table.add_column(overflow="fold")
-    for name, said in facts.items():
-        table.add_row(name, Text(clean(said)))
+    for name, text in facts.items():
+        table.add_row(name, Text(printable(text)))
     return table
 
 
 def _rules(judgement: Judgement) -> RenderableType:
-    rules = rules_of(judgement.findings.rules)
+    rules = summarize_rules(judgement.findings.rules)
     if not rules:
         return Text("no rule was checked", style="dim")
     table = _plain_table()
     table.add_column(no_wrap=True)
     table.add_column(overflow="fold")
     for rule in rules:
-        text = Text(clean(rule.name), style="bold" if rule.verdict is not Verdict.PASS else "")
-        text.append(f"\n{clean(rule.said)}", style="not bold dim")
+        text = Text(printable(rule.name), style="bold" if rule.verdict is not Verdict.PASS else "")
+        text.append(f"\n{printable(rule.description)}", style="not bold dim")
         table.add_row(Text(SIGNS[rule.verdict], style=_COLOURS[rule.verdict]), text)
     return table
 
@@ -152,10 +172,10 @@ def _figures(figures: Sequence[Measurement], *, several: bool) -> Table:
         name = label_of(figure) + f" ({figure.trial})" * bool(figure.trial and several)
         table.add_row(
             _held(figure),
-            Text(clean(name)),
-            number(figure.measured, unit_of(figure)),
-            number(figure.predicted, unit_of(figure)),
-            apart(figure),
+            Text(printable(name)),
+            format_number(figure.measured, unit_of(figure)),
+            format_number(figure.predicted, unit_of(figure)),
+            format_error(figure),
         )
     return table
 
@@ -163,7 +183,7 @@ def _figures(figures: Sequence[Measurement], *, several: bool) -> Table:
 def _held(figure: Measurement) -> Text:
     if figure.tolerance is None:
         return Text("")
-    verdict = Verdict.PASS if figure.holds else Verdict.FAIL
+    verdict = Verdict.PASS if figure.is_as_predicted else Verdict.FAIL
     return Text(SIGNS[verdict], style=_COLOURS[verdict])
 
 
@@ -172,7 +192,7 @@ def _availability(found: Sequence[Availability]) -> Iterator[RenderableType]:
     for trial in trials[:_TRIALS_MAX]:
         cells = [one for one in found if one.trial == trial]
         if len(trials) > 1:
-            yield Text(clean(trial), style="dim")
+            yield Text(printable(trial), style="dim")
         yield _cells(cells)
     if len(trials) > _TRIALS_MAX:
         yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the page", style="dim")
@@ -183,37 +203,37 @@ def _cells(cells: Sequence[Availability]) -> Table:
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
     table.add_column("")
     for side, action in columns:
-        table.add_column(Text(clean(f"{side} {action}s")), justify="right", no_wrap=True)
+        table.add_column(Text(printable(f"{side} {action}s")), justify="right", no_wrap=True)
     for mode in dict.fromkeys(one.mode for one in cells):
         of_mode = {(one.side, one.action): one for one in cells if one.mode == mode}
         shares = [_cell(of_mode.get(column)) for column in columns]
-        table.add_row(Text(clean(mode)), *shares)
+        table.add_row(Text(printable(mode)), *shares)
     return table
 
 
 def _cell(one: Availability | None) -> Text:
     if one is None:
         return Text(NOTHING)
-    text = Text(number(one.measured))
+    text = Text(format_number(one.measured))
     if one.predicted is not None:
-        text.append(f" ({number(one.predicted)})", style="dim")
-    if not one.holds:
+        text.append(f" ({format_number(one.predicted)})", style="dim")
+    if not one.is_as_predicted:
         text.append(f" {SIGNS[Verdict.FAIL]}", style="red")
     return text
 
 
 def _sparklines(trial: Trial) -> Table:
-    load, bins = load_of(trial), bins_of(until_s(trial), _BINS_MAX)
+    load, bins = load_requests(trial), make_bins(trial_end_s(trial), _BINS_MAX)
     table = _plain_table()
     table.add_column(no_wrap=True)
     table.add_column(no_wrap=True)
     for mode in modes_of(trial):
         shares = answered_by_bin([one for one in load if one.mode == mode], bins)
-        table.add_row(Text(clean(mode)), Text("".join(_block(share) for share in shares)))
+        table.add_row(Text(printable(mode)), Text("".join(_block(share) for share in shares)))
     spans = fault_spans(trial)
     if spans:
         places = ((number_ + 0.5) * bins.step_s for number_ in range(bins.count))
-        faults = ("━" if any(span.holds(at_s) for span in spans) else " " for at_s in places)
+        faults = ("━" if any(span.contains(at_s) for span in spans) else " " for at_s in places)
         table.add_row(Text("fault", style="dim"), Text("".join(faults), style="dim"))
     return table
 

@@ -5,8 +5,8 @@ from math import isfinite
 from typing import Final
 
 from chaos.checkers.findings import Measurement
-from chaos.checkers.outcomes import RuleOutcome, Verdict, deciding
-from chaos.checkers.support.messages import listed
+from chaos.checkers.outcomes import RuleOutcome, Verdict, deciding_outcomes
+from chaos.checkers.support.messages import join_words
 
 NOTHING = "-"
 
@@ -25,10 +25,10 @@ MEANINGS: Final[dict[Verdict, str]] = {
 }
 
 
-def banner(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
+def explain_verdict(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
     """The sentence beside a verdict. It names the rules that decided it."""
-    decisive = (one for one in deciding(rules) if one.verdict is verdict)
-    names = listed(list(dict.fromkeys(f"“{one.rule}”" for one in decisive)))
+    decisive = (one for one in deciding_outcomes(rules) if one.verdict is verdict)
+    names = join_words(list(dict.fromkeys(f"“{one.rule}”" for one in decisive)))
     if not names:
         return MEANINGS[verdict]
     if verdict is Verdict.FAIL:
@@ -36,18 +36,18 @@ def banner(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
     return f"{MEANINGS[verdict]} Not confirmed: {names}."
 
 
-def clean(text: str) -> str:
+def printable(text: str) -> str:
     """The text on one line, without what cannot be printed: it may come from a broken network."""
     spaced = " ".join(text.split())
     return "".join(letter if letter.isprintable() else "·" for letter in spaced)
 
 
-def short(text: str, letters_max: int) -> str:
+def shorten(text: str, letters_max: int) -> str:
     """The text, cut where it is too long."""
     return text if len(text) <= letters_max else text[: letters_max - 1] + "…"
 
 
-def number(value: float | None, unit: str = "") -> str:
+def format_number(value: float | None, unit: str = "") -> str:
     """A number with as many digits as matter, and its unit."""
     if value is None or not isfinite(value):
         return NOTHING
@@ -60,12 +60,12 @@ def percent(part: int, whole: int) -> float | None:
     return 100 * part / whole if whole else None
 
 
-def apart(figure: Measurement) -> str:
+def format_error(figure: Measurement) -> str:
     """The signed difference from the prediction."""
     if figure.measured is None or figure.predicted is None:
         return NOTHING
     difference = figure.measured - figure.predicted
-    return f"{'+' if difference > 0 else ''}{number(difference)}"
+    return f"{'+' if difference > 0 else ''}{format_number(difference)}"
 
 
 def split_unit(name: str) -> tuple[str, str]:

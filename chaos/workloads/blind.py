@@ -16,7 +16,7 @@ UNSETTLED_MAX: Final = 8
 """A side resolves a key after this many blind writes, so three sides make under 30 siblings."""
 
 
-class Blind(Workload):
+class BlindWrites(Workload):
     """Blind writes of few keys."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int = 4, name: str = "blind") -> None:

@@ -9,10 +9,10 @@ from random import Random
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.workloads.clients.lab_client import LabClient
-from chaos.workloads.workload import Workload, in_turn
+from chaos.workloads.workload import Workload, assign_writers
 
 
-class Bulk(Workload):
+class ManyWrites(Workload):
     """A step reads a key, and every second one replaces all its siblings by one value."""
 
     is_sequential = True
@@ -27,7 +27,7 @@ class Bulk(Workload):
             first = turn % len(self.keys)
             # Nodes are asked in turn: each writes as much as the others, and every key.
             keys = self.keys[first:] + self.keys[:first]
-            await self._preload(in_turn(keys, clients), returning=False)
+            await self._preload(assign_writers(keys, clients), returning=False)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key, replaces = rng.choice(self.keys), rng.random() < 0.5

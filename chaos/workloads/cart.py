@@ -10,14 +10,14 @@ from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.workloads.clients.lab_client import LabClient
-from chaos.workloads.elements import elements, payload
+from chaos.workloads.elements import decode_elements, encode_elements
 from chaos.workloads.workload import Workload
 
 ITEMS_MAX: Final = 20
 """From a cart with this many items, clients only remove."""
 
 
-class Cart(Workload):
+class ShoppingCarts(Workload):
     """Items are numbers, each added once."""
 
     is_sequential = True
@@ -35,9 +35,9 @@ class Cart(Workload):
         reply = await self._get(client, key, rng, intended_s)
         if reply.shown is None:
             return
-        items = elements(reply.shown)
+        items = decode_elements(reply.shown)
         if items and (wants_less or len(items) >= ITEMS_MAX):
             items -= {rng.choice(sorted(items))}
         else:
             items |= {str(next(self._items))}
-        await self._put(client, key, rng, based_on=reply, payload=payload(items))
+        await self._put(client, key, rng, based_on=reply, payload=encode_elements(items))

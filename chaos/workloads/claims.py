@@ -15,7 +15,7 @@ from chaos.workloads.workload import Workload
 _RELEASE_FRACTION: Final = 0.3
 
 
-class Claims(Workload):
+class NameClaims(Workload):
     """A step claims a name, or reads who has it and releases it."""
 
     is_sequential = True

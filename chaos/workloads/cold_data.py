@@ -10,7 +10,7 @@ from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.registers import Registers
 
 
-class Archive(Registers):
+class ColdData(Registers):
     """A step replaces a value."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int = 600, value_bytes: int = 1000) -> None:

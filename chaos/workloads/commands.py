@@ -5,12 +5,12 @@ from itertools import count
 from random import Random
 from typing import Final
 
-from chaos.checkers.recordings.commands import STRIDE, Verb
+from chaos.checkers.recordings.commands import STRIDE, RedisCommand
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Outcome
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.clients.redis import Word
-from chaos.workloads.redis_clients import replied
+from chaos.workloads.redis_clients import send_command
 from chaos.workloads.workload import Workload
 
 _SWAP: Final = (
@@ -21,8 +21,8 @@ _TAKE: Final = (
     " redis.call('SET', KEYS[1], taken) return taken"
 )
 
-_ACTIONS: Final = {Verb.GET: Action.GET, Verb.GETDEL: Action.DELETE}
-_MIX: Final = (*Verb, Verb.GET, Verb.GET)
+_ACTIONS: Final = {RedisCommand.GET: Action.GET, RedisCommand.GETDEL: Action.DELETE}
+_MIX: Final = (*RedisCommand, RedisCommand.GET, RedisCommand.GET)
 
 
 class NumberCommands(Workload):
@@ -34,7 +34,7 @@ class NumberCommands(Workload):
         *,
         keys: int,
         database: int,
-        verbs: Sequence[Verb] = _MIX,
+        verbs: Sequence[RedisCommand] = _MIX,
         name: str = "commands",
     ) -> None:
         super().__init__(name, mode, keys=keys)
@@ -47,19 +47,19 @@ class NumberCommands(Workload):
         # reads and writes.
         key, verb = rng.choice(self.keys), self._verbs[int(rng.random() * len(self._verbs))]
         number = next(self._numbers)
-        words: Mapping[Verb, Sequence[Word]] = {
-            Verb.SET: ("SET", key, number),
-            Verb.SET_NX: ("SET", key, number, "NX", "GET"),
-            Verb.SWAP: ("EVAL", _SWAP, 1, key, number),
-            Verb.TAKE: ("EVAL", _TAKE, 1, key),
+        words: Mapping[RedisCommand, Sequence[Word]] = {
+            RedisCommand.SET: ("SET", key, number),
+            RedisCommand.SET_NX: ("SET", key, number, "NX", "GET"),
+            RedisCommand.SWAP: ("EVAL", _SWAP, 1, key, number),
+            RedisCommand.TAKE: ("EVAL", _TAKE, 1, key),
         }
         action, target = _ACTIONS.get(verb, Action.PUT), self.target(key, client.draw_node(rng))
-        written = None if verb is Verb.GET else str(number)
+        written = None if verb is RedisCommand.GET else str(number)
         asked = client.history.invoke(
             client, action, target, intended_s, written=written, note=verb.value
         )
-        shown = await replied(client, asked, *words.get(verb, (verb.value, key)))
-        if shown and verb is Verb.SET_NX:
+        shown = await send_command(client, asked, *words.get(verb, (verb.value, key)))
+        if shown and verb is RedisCommand.SET_NX:
             client.history.end(asked, Outcome.FAIL, status=CONDITION_FAILED, shown=shown)
         elif shown is not None:
-            client.history.end(asked, Outcome.OK, shown=None if verb is Verb.SET else shown)
+            client.history.end(asked, Outcome.OK, shown=None if verb is RedisCommand.SET else shown)

@@ -7,7 +7,7 @@ from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload
 
 
-class Tallies(Workload):
+class DataTypeUpdates(Workload):
     """Each step adds 1 to a counter, or a new member to a set, and is tried no second time."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int) -> None:

@@ -13,18 +13,18 @@ from chaos.checkers.recordings.values import named
 _BETWEEN = ","
 
 
-def payload(elements: Iterable[str]) -> str:
+def encode_elements(elements: Iterable[str]) -> str:
     """The payload of a value with these elements."""
     return _BETWEEN.join(sorted(elements))
 
 
-def elements(values: Iterable[str]) -> frozenset[str]:
+def decode_elements(values: Iterable[str]) -> frozenset[str]:
     """The union of the elements in these values. A damaged value has none."""
     known = filter(None, map(named, values))
     return frozenset(e for value in known if value.payload for e in value.payload.split(_BETWEEN))
 
 
-def held(states: Iterable[ReplicaState], bucket: str, key: str) -> frozenset[str]:
+def values_on_primaries(states: Iterable[ReplicaState], bucket: str, key: str) -> frozenset[str]:
     """The values that any primary of an object holds."""
     return frozenset(
         value.text
@@ -36,7 +36,7 @@ def held(states: Iterable[ReplicaState], bucket: str, key: str) -> frozenset[str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Change:
+class SetChange:
     """The difference between what a client read and what it wrote.
 
     Attributes:
@@ -50,22 +50,22 @@ class Change:
     removed: frozenset[str]
 
 
-def changes(operations: Iterable[Operation]) -> Iterator[Change]:
+def find_changes(operations: Iterable[Operation]) -> Iterator[SetChange]:
     """What each write changed. `operations` are all of one object, by `index`."""
     shown: dict[int, frozenset[str]] = {}
     for operation in operations:
         if operation.shown is not None:
-            shown[operation.index] = elements(operation.shown)
+            shown[operation.index] = decode_elements(operation.shown)
         if operation.written is not None:
             before = frozenset[str]()
             if operation.based_on is not None:
                 before = shown.get(operation.based_on, before)
-            after = elements((operation.written,))
-            yield Change(write=operation, added=after - before, removed=before - after)
+            after = decode_elements((operation.written,))
+            yield SetChange(write=operation, added=after - before, removed=before - after)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Loss:
+class LostElement:
     """An element whose write was acknowledged and which is not there.
 
     Attributes:
@@ -96,7 +96,7 @@ class SetOutcome:
     sent: frozenset[str]
     acknowledged: frozenset[str]
     survivors: frozenset[str]
-    losses: tuple[Loss, ...]
+    losses: tuple[LostElement, ...]
 
     @property
     def lost(self) -> frozenset[str]:
@@ -117,9 +117,9 @@ class SetOutcome:
 def set_outcome(operations: Iterable[Operation], values: Iterable[str]) -> SetOutcome:
     """The outcome for one set, from all its operations by `index` and its final `values`."""
     history = list(operations)
-    adds = {element: change.write for change in changes(history) for element in change.added}
+    adds = {element: change.write for change in find_changes(history) for element in change.added}
     acknowledged = {e for e, write in adds.items() if write.outcome is Outcome.OK}
-    survivors = elements(values)
+    survivors = decode_elements(values)
     lost = sorted(acknowledged - survivors, key=lambda e: adds[e].index)
     return SetOutcome(
         sent=frozenset(adds),
@@ -129,10 +129,10 @@ def set_outcome(operations: Iterable[Operation], values: Iterable[str]) -> SetOu
     )
 
 
-def _losses(operations: list[Operation], lost: dict[str, Operation]) -> Iterator[Loss]:
+def _losses(operations: list[Operation], lost: dict[str, Operation]) -> Iterator[LostElement]:
     """For each lost element, the first read that missed it and the write that it showed instead."""
     writers = {op.written: op.index for op in operations if op.written is not None}
-    reads = [(op, elements(op.shown)) for op in operations if not op.is_write and op.shown]
+    reads = [(op, decode_elements(op.shown)) for op in operations if not op.is_write and op.shown]
     for element, write in lost.items():
         missed = next(
             (
@@ -145,7 +145,7 @@ def _losses(operations: list[Operation], lost: dict[str, Operation]) -> Iterator
         hidden_by = None
         if missed is not None and missed.shown:
             hidden_by = writers.get(missed.shown[0])
-        yield Loss(
+        yield LostElement(
             element=element,
             write=write.index,
             missed_by=None if missed is None else missed.index,
@@ -174,13 +174,13 @@ class CartOutcome:
 def cart_outcome(operations: Iterable[Operation], values: Iterable[str]) -> CartOutcome:
     """The outcome for one cart, from all its operations by `index` and its final `values`."""
     added, removed, perhaps_removed = set[str](), set[str](), set[str]()
-    for change in changes(operations):
+    for change in find_changes(operations):
         if change.write.outcome is Outcome.OK:
             added |= change.added
             removed |= change.removed
         if change.write.outcome is not Outcome.FAIL:
             perhaps_removed |= change.removed
-    there = elements(values)
+    there = decode_elements(values)
     return CartOutcome(
         added=frozenset(added),
         removed=frozenset(removed),

@@ -11,7 +11,7 @@ from chaos.checkers.recordings.expiry import EARLY, LATE, SLACK_S, TOUCHED_S, TT
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome
 from chaos.workloads.clients.lab_client import LabClient, Target
-from chaos.workloads.workload import PRELOAD, Workload, in_turn
+from chaos.workloads.workload import PRELOAD, Workload, assign_writers
 
 _LONG_S: Final = 3600.0
 _QUERY_INTERVAL_S: Final = 1.0
@@ -32,7 +32,7 @@ class _KeyAfterKey(Workload):
         return self._left.pop()
 
 
-class RivalTtls(_KeyAfterKey):
+class ConcurrentTtls(_KeyAfterKey):
     """A step gives the next counter a long TTL, and then a short one through another node.
 
     The two are concurrent if a fault keeps the first from the second, whose sum shows that.
@@ -42,7 +42,7 @@ class RivalTtls(_KeyAfterKey):
         super().__init__(ttls.RIVAL_TTLS, mode, keys, lasts_s)
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
-        for key, client in in_turn(self.keys, clients).items():
+        for key, client in assign_writers(self.keys, clients).items():
             await client.add(self.target(key, client.nodes[0]), note=PRELOAD)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
@@ -55,7 +55,7 @@ class RivalTtls(_KeyAfterKey):
         await client.add(other, ttl_s=TTL_S, note=ttls.SHORT)
 
 
-class Expiring(_KeyAfterKey):
+class ExpiringValues(_KeyAfterKey):
     """A step replaces the next key's lasting value, and reads it before and after its expiry.
 
     Every second step prolongs the value by a touch, and reads it after its first expiry too. Some
@@ -72,7 +72,7 @@ class Expiring(_KeyAfterKey):
         self._queried_s = -math.inf
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
-        await self._preload(in_turn(self.keys, clients), returning=False)
+        await self._preload(assign_writers(self.keys, clients), returning=False)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if (key := self._next(intended_s)) is None:

@@ -7,7 +7,7 @@ from typing import Final
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Outcome
 from chaos.workloads.clients.lab_client import LabClient, Target
-from chaos.workloads.redis_clients import replied
+from chaos.workloads.redis_clients import send_command
 from chaos.workloads.workload import Workload
 
 _OPEN_MIN: Final = 20
@@ -26,14 +26,16 @@ class Logins(Workload):
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if rng.random() < self._logout_fraction and len(self._open) > _OPEN_MIN:
-            await command(client, Action.DELETE, self.target(self._open.popleft(), ""), intended_s)
+            await send_to_master(
+                client, Action.DELETE, self.target(self._open.popleft(), ""), intended_s
+            )
         elif self._unused:
             key = self._unused.popleft()
-            if await command(client, Action.PUT, self.target(key, ""), intended_s):
+            if await send_to_master(client, Action.PUT, self.target(key, ""), intended_s):
                 self._open.append(key)
 
 
-async def command(
+async def send_to_master(
     client: LabClient, action: Action, target: Target, intended_s: float | None = None
 ) -> bool:
     """Send and record a GET, SET or DEL, through the master. Returns whether it succeeded."""
@@ -41,7 +43,7 @@ async def command(
     words = {Action.GET: ("GET", key), Action.PUT: ("SET", key, key), Action.DELETE: ("DEL", key)}
     written = None if action is Action.GET else key
     asked = client.history.invoke(client, action, target, intended_s, written=written)
-    if (reply := await replied(client, asked, *words[action])) is None:
+    if (reply := await send_command(client, asked, *words[action])) is None:
         return False
     if action is Action.DELETE and reply == ("0",):
         client.history.end(asked, Outcome.FAIL, status=CONDITION_FAILED, error="it is not there")

@@ -9,7 +9,7 @@ from typing import Final
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.deletes import Deletes
-from chaos.workloads.workload import in_turn
+from chaos.workloads.workload import assign_writers
 
 LISTED: Final = ConsistencyMode(r=2, w=2, sloppy=False)
 """The mode whose R the lists have (`modes.BUCKET_TYPES`)."""
@@ -18,7 +18,7 @@ _LIST_FRACTION: Final = 0.2
 _BATCH_KEYS: Final = 5
 
 
-class Lists(Deletes):
+class KeyLists(Deletes):
     """One step in five lists the bucket, or queries an index of all its keys. Others change it."""
 
     is_indexed = True
@@ -34,7 +34,7 @@ class Lists(Deletes):
             await super().step(client, rng, intended_s)
 
 
-class LongLists(Lists):
+class LongKeyLists(KeyLists):
     """All keys are in the first of `partitions` and exist from the start, so lists need pages."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int, partitions: int) -> None:
@@ -44,7 +44,7 @@ class LongLists(Lists):
         self.keys = tuple(islice(first, keys))
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
-        await self._preload(in_turn(self.keys, clients), returning=False)
+        await self._preload(assign_writers(self.keys, clients), returning=False)
 
 
 class Batches(Deletes):

@@ -11,7 +11,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome
 from chaos.checkers.rules.jobs import QUEUE
 from chaos.workloads.clients.lab_client import LabClient
-from chaos.workloads.redis_clients import replied
+from chaos.workloads.redis_clients import send_command
 from chaos.workloads.workload import Workload
 
 BACKLOG: Final = 30
@@ -54,6 +54,6 @@ class JobQueue(Workload):
         written = job if is_push else f"no {job}"
         asked = client.history.invoke(client, action, target, intended_s, written=written)
         words = ("RPUSH", key, job) if is_push else ("BLPOP", key, _BLOCKS_S)
-        if (reply := await replied(client, asked, *words)) is not None:
+        if (reply := await send_command(client, asked, *words)) is not None:
             client.history.end(asked, Outcome.OK, shown=None if is_push else reply[1:])
         return reply

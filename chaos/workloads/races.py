@@ -24,7 +24,7 @@ READS_MAX: Final = 20
 """The most reads of one reader in a race, in case the write hangs."""
 
 
-class Races(Workload):
+class ReadWriteRaces(Workload):
     """A step of the writer is a race; its stream is sequential, so there is one at a time."""
 
     is_sequential = True
@@ -45,7 +45,7 @@ class Races(Workload):
         writer = next(one for name, one in clients.items() if name not in self._reader_names)
         self._preloaded = await self._preload(dict.fromkeys(self.keys, writer))
 
-    def locate(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
         """Choose the keys to race for, from the primaries of all keys.
 
         Raises:

@@ -75,7 +75,7 @@ class RedisClients(Workload):
         action, written = (Action.GET, None) if is_read else (Action.PUT, value)
         target = self.target(key, node)
         asked = client.history.invoke(client, action, target, intended_s, written=written)
-        if (shown := await replied(client, asked, *command)) is None:
+        if (shown := await send_command(client, asked, *command)) is None:
             return
         if is_read or self.name == "counters":
             client.history.end(asked, Outcome.OK, shown=shown)
@@ -85,7 +85,7 @@ class RedisClients(Workload):
             client.history.end(asked, Outcome.OK)
 
 
-async def replied(client: LabClient, asked: Operation, *words: Word) -> tuple[str, ...] | None:
+async def send_command(client: LabClient, asked: Operation, *words: Word) -> tuple[str, ...] | None:
     """Send the command of an operation, and return the texts of its reply.
 
     If it fails, this records the end of the operation and returns None.

@@ -13,7 +13,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Outcome
 from chaos.workloads.clients.lab_client import LabClient, Reply
 from chaos.workloads.sizes import draw_filler_bytes
-from chaos.workloads.workload import Workload, in_turn
+from chaos.workloads.workload import Workload, assign_writers
 from dynamo.client.buckets import OnReceipt
 
 UNKNOWN_MAX: Final = 8
@@ -47,7 +47,7 @@ class Registers(Workload):
         self._unknown = Counter[tuple[str, str]]()
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
-        self._preloaded = await self._preload(in_turn(self.keys, clients), self._payload)
+        self._preloaded = await self._preload(assign_writers(self.keys, clients), self._payload)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key = rng.choice(self.keys)

@@ -1,6 +1,6 @@
 """Groups of keys that a script deletes or writes again, while clients read them.
 
-The script changes all keys of a group (a `Fate`) together, each with the context of a read.
+The script changes all keys of a group (a `KeyGroup`) together, each with the context of a read.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from chaos.errors import ClusterError
 from chaos.workloads.clients.lab_client import LabClient, Reply
 from chaos.workloads.workload import Workload
 
-LOOK: Final = "look"
+FINAL_READ: Final = "look"
 """The note of the reads with which a script checks a key."""
 
 _LANES: Final = 4
@@ -24,7 +24,7 @@ Change = Callable[[LabClient, str], Awaitable[Reply | None]]
 """What a client does to a key; None if there was nothing to do."""
 
 
-class Fate(enum.StrEnum):
+class KeyGroup(enum.StrEnum):
     """What becomes of a key; the value says it in a table."""
 
     GONE = "deleted"
@@ -32,16 +32,16 @@ class Fate(enum.StrEnum):
     KEPT = "written, never deleted"
 
 
-class Doomed(Workload):
+class ScriptedDeletes(Workload):
     """A step reads a key. The script does the writes and deletes."""
 
     def __init__(self, mode: ConsistencyMode, *, each: int = 10, name: str = "doomed") -> None:
         """There are `each` keys for each fate."""
-        super().__init__(name, mode, keys=each * len(Fate))
-        fates = list(Fate)
+        super().__init__(name, mode, keys=each * len(KeyGroup))
+        fates = list(KeyGroup)
         self._fates = {key: fates[number % len(fates)] for number, key in enumerate(self.keys)}
 
-    def of(self, *fates: Fate) -> tuple[str, ...]:
+    def keys_in(self, *fates: KeyGroup) -> tuple[str, ...]:
         """The keys that have one of these fates."""
         return tuple(key for key, fate in self._fates.items() if fate in fates)
 
@@ -80,12 +80,12 @@ class Doomed(Workload):
 
         await self._each(client, keys, of)
 
-    async def look(self, client: LabClient, keys: Collection[str]) -> None:
+    async def read_everywhere(self, client: LabClient, keys: Collection[str]) -> None:
         """Read these keys at every node that the client may ask."""
 
         async def at(lane: LabClient, node: str) -> None:
             for key in keys:
-                await lane.get(self.target(key, node), note=LOOK)
+                await lane.get(self.target(key, node), note=FINAL_READ)
 
         lanes = enumerate(client.nodes, start=1)
         await asyncio.gather(*(at(client.lane(number), node) for number, node in lanes))

@@ -12,7 +12,7 @@ from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.set_add import SetAdd
 
 
-class Turns(SetAdd):
+class ScriptedSetAdds(SetAdd):
     """A step adds an element to the next set of its client; where none is left, it does nothing.
 
     Streams are sequential, and a round ends with its load: whoever writes in a later one begins
@@ -24,11 +24,11 @@ class Turns(SetAdd):
         self._turns: dict[str, deque[str]] = {}
 
     @property
-    def is_over(self) -> bool:
+    def is_round_over(self) -> bool:
         """Whether nobody has a set left to write in this round."""
         return not any(self._turns.values())
 
-    def begin(self, turns: Mapping[str, Sequence[str]]) -> None:
+    def begin_round(self, turns: Mapping[str, Sequence[str]]) -> None:
         """Say which keys each client is to write in the next round, in what order."""
         self._turns = {client: deque(keys) for client, keys in turns.items()}
 

@@ -12,7 +12,7 @@ from random import Random
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.workloads.clients.lab_client import LabClient
-from chaos.workloads.elements import elements, payload
+from chaos.workloads.elements import decode_elements, encode_elements
 from chaos.workloads.workload import Workload
 
 
@@ -44,5 +44,5 @@ class SetAdd(Workload):
     ) -> None:
         reply = await self._get(client, key, rng, intended_s)
         if reply.shown is not None:
-            items = elements(reply.shown) | {element}
-            await self._put(client, key, rng, based_on=reply, payload=payload(items))
+            items = decode_elements(reply.shown) | {element}
+            await self._put(client, key, rng, based_on=reply, payload=encode_elements(items))

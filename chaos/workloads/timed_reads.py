@@ -14,7 +14,7 @@ from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.registers import Registers
 
 
-class Looks(Registers):
+class TimedReads(Registers):
     """A step of the writer is a write of a key in turn, and the looks at it.
 
     A key has one writer, who asks the same primary every time; so its versions have one order. Its
@@ -34,7 +34,7 @@ class Looks(Registers):
         writer = next(one for name, one in clients.items() if name not in dict(self._lags_s))
         await super().prepare({writer.name: writer})
 
-    def locate(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
         """Choose the node that writes each key: its primaries, in turn."""
         self._written_at = {
             key: primaries[number % len(primaries)]
@@ -57,10 +57,10 @@ class Looks(Registers):
                 due_s = acknowledged_s + lag_s
                 await asyncio.sleep(due_s - writer.history.clock_s())
                 target, lane = self.target(key, rng.choice(others)), _lane(reader, writer)
-                group.create_task(lane.get(target, intended_s=due_s, note=lag_note(lag_s)))
+                group.create_task(lane.get(target, intended_s=due_s, note=format_lag_note(lag_s)))
 
 
-def lag_note(lag_s: float) -> str:
+def format_lag_note(lag_s: float) -> str:
     """The note of a read with this delay after the acknowledgement."""
     return f"lag_ms={lag_s * 1000:g}"
 

@@ -17,7 +17,7 @@ from dynamo.core.receipts import QuorumTrace, Receipt
 _TOOK: Final = "took_ms"
 
 
-class Traced(Registers):
+class TracedRequests(Registers):
     """A step reads a key through any node, or writes it through any of its primaries, in turn."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int = 40) -> None:
@@ -26,7 +26,7 @@ class Traced(Registers):
         self._primaries: dict[str, tuple[str, ...]] = {}
         self._turns = cycle((key, writes) for writes in (True, False) for key in self.keys)
 
-    def locate(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
         """Learn the primaries of each key."""
         self._primaries = {key: placements[self.bucket, key].primaries for key in self.keys}
 
@@ -43,7 +43,7 @@ class Traced(Registers):
         for receipt in receipts:
             account = receipt.write if writes else receipt.read
             if account is not None:
-                client.history.remark(reply.index, _told(account))
+                client.history.add_note(reply.index, _told(account))
 
 
 def _told(account: QuorumTrace) -> str:
@@ -56,7 +56,7 @@ def _told(account: QuorumTrace) -> str:
     return f"{_TOOK} {' '.join(took)}"
 
 
-def took_s(note: str) -> dict[str, float]:
+def parse_replica_times_s(note: str) -> dict[str, float]:
     """How long each replica took, by the note of a traced operation; empty of any other."""
     what, _, told = note.partition(" ")
     if what != _TOOK:

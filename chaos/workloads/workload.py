@@ -140,6 +140,6 @@ class Workload(ABC):
         return dict(zip(writers, replies, strict=True))
 
 
-def in_turn(keys: Sequence[str], clients: Mapping[str, LabClient]) -> dict[str, LabClient]:
+def assign_writers(keys: Sequence[str], clients: Mapping[str, LabClient]) -> dict[str, LabClient]:
     """A writer for each key; the clients take turns."""
     return dict(zip(keys, cycle(clients.values())))

@@ -6,10 +6,10 @@ from random import Random
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.workloads.clients.lab_client import LabClient
-from chaos.workloads.workload import Workload, in_turn
+from chaos.workloads.workload import Workload, assign_writers
 
 
-class Once(Workload):
+class WriteOnce(Workload):
     """A step writes the next keys, through one node. When none is left, it reads one.
 
     Attributes:
@@ -35,7 +35,7 @@ class Once(Workload):
         self._filler_bytes = filler_bytes
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
-        self.acknowledged += await self._preload(in_turn(self._preloaded, clients))
+        self.acknowledged += await self._preload(assign_writers(self._preloaded, clients))
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if self._left:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from chaos.checkers.recordings.recording import read_run
-from chaos.experiments.catalogue.index import EXPERIMENTS, SETS, named
+from chaos.experiments.catalogue.index import EXPERIMENTS, SETS, find_experiments
 
 ROOT = Path(__file__).parents[2]
 
@@ -54,7 +54,7 @@ COMMANDS = [
 EXPERIMENTS_OF = {
     "doctor": set(),
     "ring": set(),
-    "run": {one.name for one in named("quick")},
+    "run": {one.name for one in find_experiments("quick")},
     "matrix": {"matrix"},
     "soak": {"soak"},
 }

@@ -17,10 +17,10 @@ async def test_where_all_is_there_everything_is_found_and_tried(
 ) -> None:
     monkeypatch.setenv("TOXIPROXY_BIN", str(toxiproxy_bin))
     probes = await examine(print)
-    assert [f"{probe.name}: {probe.said}" for probe in probes if not probe.passed] == []
+    assert [f"{probe.name}: {probe.description}" for probe in probes if not probe.passed] == []
     names = [probe.name for probe in probes]
     assert names == ["Python", "dynamo", *MODULES, "ports", "Toxiproxy", *NAMES]
-    said = {probe.name: probe.said for probe in probes}
+    said = {probe.name: probe.description for probe in probes}
     assert said["Toxiproxy"] == f"2.12.0: {toxiproxy_bin}, named by $TOXIPROXY_BIN"
 
 
@@ -36,5 +36,5 @@ async def test_a_server_that_is_none_is_named_with_what_it_said(
     monkeypatch.setenv("XDG_CACHE_HOME", str(fake))  # no directory, so nothing can be installed
     *_, last = await examine(print)
     assert (last.name, last.passed) == ("Toxiproxy", False)
-    assert "I am something else" in last.said
-    assert str(fake) in last.said
+    assert "I am something else" in last.description
+    assert str(fake) in last.description

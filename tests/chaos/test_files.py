@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from chaos.checkers.recordings.recording import load
+from chaos.checkers.recordings.recording import load_recording
 from chaos.cli import main
 
 ROOT = Path(__file__).parents[2]
@@ -46,7 +46,7 @@ def test_only_the_wrong_expectation_fails_and_the_run_outlives_its_file(monkeypa
     typed("report kept", status=1)
     typed("replay kept", status=1)
     [second] = Path("chaos-runs").iterdir()
-    assert load(second).trials[0].operations == load(first).trials[0].operations
+    assert load_recording(second).trials[0].operations == load_recording(first).trials[0].operations
 
 
 @pytest.mark.thorough

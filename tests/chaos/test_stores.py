@@ -6,18 +6,18 @@ from contextlib import aclosing
 import pytest
 
 from chaos.clusters.host.waiting import until
-from chaos.experiments.catalogue.leader import Leader, _fault
+from chaos.experiments.catalogue.leader import LeaderComparison, _fault
 from chaos.experiments.trial.deployments.deployment import Wiring
 from chaos.experiments.trial.deployments.sentinel import RedisWithSentinel
 from chaos.experiments.trial.deployments.startup import run_deployment
-from chaos.workloads.clients.redis import CommandError, RedisClient, Servers
+from chaos.workloads.clients.redis import CommandError, RedisClient, RedisServers
 from dynamo.core.ids import Address
 
 pytestmark = pytest.mark.chaos
 
 
 async def test_a_primary_that_is_cut_off_keeps_its_clients_and_is_replaced(toxiproxy, tmp_path):
-    plan = next(plan for plan in Leader().trials(["drop"], 1) if plan.name == "cut-redis")
+    plan = next(plan for plan in LeaderComparison().trials(["drop"], 1) if plan.name == "cut-redis")
     clock_s = asyncio.get_running_loop().time
     async with run_deployment(
         RedisWithSentinel(plan, tmp_path, clock_s, toxiproxy, Wiring())
@@ -47,7 +47,9 @@ async def test_a_write_whose_wait_is_refused_may_have_had_an_effect():
 
     async with await asyncio.start_server(demoted, "127.0.0.1", 0) as server:
         addresses = {"n1": Address(*server.sockets[0].getsockname())}
-        async with aclosing(RedisClient(Servers(addresses=addresses, replicas_min=1), 5)) as redis:
+        async with aclosing(
+            RedisClient(RedisServers(addresses=addresses, replicas_min=1), 5)
+        ) as redis:
             with pytest.raises(CommandError, match="replica instances") as raised:
                 await redis.ask("n1", 0, "SET", "k", "v", is_write=True)
     assert not raised.value.definite

@@ -34,7 +34,7 @@ HOST = "127.0.0.1"
 async def test_it_breaks_connections_as_the_experiments_rely_on(proxy_api: Api) -> None:
     probes = await prove(proxy_api)
     assert [probe.name for probe in probes] == list(NAMES)
-    assert [f"{probe.name}: {probe.said}" for probe in probes if not probe.passed] == []
+    assert [f"{probe.name}: {probe.description}" for probe in probes if not probe.passed] == []
     assert not [name for name in await proxy_api.proxies() if name.startswith("probe")]
 
 

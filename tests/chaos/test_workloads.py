@@ -12,9 +12,9 @@ from chaos.checkers.recordings.modes import BUCKET_TYPES, Conflicts, Consistency
 from chaos.checkers.recordings.recording import Operation, Outcome
 from chaos.clusters.observer import Observer
 from chaos.experiments.trial.load import Load, Stream
-from chaos.workloads.blind import Blind
-from chaos.workloads.cart import Cart
-from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.blind import BlindWrites
+from chaos.workloads.cart import ShoppingCarts
+from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.elements import cart_outcome, set_outcome
 from chaos.workloads.registers import Registers
@@ -39,10 +39,10 @@ async def test_on_a_healthy_cluster_all_is_answered_and_no_element_is_lost(tmp_p
     )
     cluster = LocalCluster(tmp_path / "data", nodes=3, base_port=free_base_port(3), shared=shared)
     loop = asyncio.get_running_loop()
-    history = History(loop.time)
-    several = [Registers(MODE, keys=20), SetAdd(MODE), Cart(MODE, keys=2), Deletes(MODE)]
+    history = RequestLog(loop.time)
+    several = [Registers(MODE, keys=20), SetAdd(MODE), ShoppingCarts(MODE, keys=2), Deletes(MODE)]
     locked = SetAdd(LWW, lock=asyncio.Lock(), name="set-add-locked")
-    workloads = [*several, locked, Blind(MODE, keys=2)]
+    workloads = [*several, locked, BlindWrites(MODE, keys=2)]
     async with AsyncExitStack() as put_away:
         await put_away.enter_async_context(cluster)
         urls = {str(node): process.url for node, process in cluster.nodes.items()}
@@ -72,20 +72,20 @@ async def test_on_a_healthy_cluster_all_is_answered_and_no_element_is_lost(tmp_p
         observer = await put_away.enter_async_context(Observer(urls))
         held = await observer.dump(list(urls), places, {place: list(urls) for place in places})
 
-    by_place = defaultdict[tuple[str, str], list[Operation]](list)
+    lost_by_key = defaultdict[tuple[str, str], list[Operation]](list)
     for operation in history.operations():
-        by_place[operation.place].append(operation)
+        lost_by_key[operation.place].append(operation)
         assert operation.outcome is Outcome.OK, operation
-    assert set(by_place) <= {(bucket, key) for _, bucket, key in places}
+    assert set(lost_by_key) <= {(bucket, key) for _, bucket, key in places}
     assert (load.never_sent, history.under_way) == (0, 0)
     final = defaultdict[tuple[str, str], set[str]](set)
     for state in held:
         final[state.bucket, state.key] |= {v.text for v in state.values if not v.deleted}
     for workload in (several[1], locked):
         place = (workload.bucket, "k0")
-        outcome = set_outcome(by_place[place], final[place])
+        outcome = set_outcome(lost_by_key[place], final[place])
         assert outcome.acknowledged
         assert outcome.acknowledged == outcome.survivors, workload.name
     for key in several[2].keys:
         place = (several[2].bucket, key)
-        assert cart_outcome(by_place[place], final[place]).lost == set()
+        assert cart_outcome(lost_by_key[place], final[place]).lost == set()

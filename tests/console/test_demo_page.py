@@ -11,7 +11,12 @@ import pytest_asyncio
 from axe_playwright_python.async_playwright import Axe
 from playwright.async_api import expect
 
-from chaos.checkers.predictions.availability import READ, Asked, all_but, predicted_percent
+from chaos.checkers.predictions.availability import (
+    READ,
+    RequestTarget,
+    predicted_percent,
+    reach_except,
+)
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.clusters.host.waiting import until
@@ -126,9 +131,9 @@ async def test_strict_clients_are_refused_as_predicted_and_sloppy_ones_never(
             Placement(bucket="", key=str(partition), primaries=tuple(nodes[:3]), stand_ins=())
             for partition, nodes in enumerate((await client.placement())["replicas"])
         ]
-    mode, reaches = ConsistencyMode(r=2, w=2, sloppy=False), all_but(demo.cluster.show().cuts)
+    mode, reaches = ConsistencyMode(r=2, w=2, sloppy=False), reach_except(demo.cluster.show().cuts)
     for index, side in enumerate(SIDES):
-        asked = {Asked(("", one.key), node): 1 for one in placements for node in side}
+        asked = {RequestTarget(("", one.key), node): 1 for one in placements for node in side}
         predicted = 100 - predicted_percent(asked, placements, mode, READ, reaches)
         figures = await tab.page.locator(f".side-{index} .strict b").all_inner_texts()
         shown = [int(figure.removesuffix("%")) for figure in figures]

@@ -6,7 +6,7 @@ from itertools import permutations
 
 import pytest
 
-from chaos.checkers.predictions.availability import READ, WRITE, all_but, is_answered
+from chaos.checkers.predictions.availability import READ, WRITE, can_be_answered, reach_except
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.simulation.links import Cut
@@ -54,7 +54,7 @@ def test_every_request_fares_as_the_ring_says(seed: int, kind: Cut) -> None:
         for source, target in ways:
             world.network.cut(source, target, kind)
         await asyncio.sleep(NOTICED_S)
-        reaches = all_but({*ways, *((target, source) for source, target in ways)})
+        reaches = reach_except({*ways, *((target, source) for source, target in ways)})
         for number in range(6):
             key = key_of(f"k{number}")
             home = _placement(world, key)
@@ -62,7 +62,7 @@ def test_every_request_fares_as_the_ring_says(seed: int, kind: Cut) -> None:
                 for at in world.names:
                     for action in (WRITE, READ):
                         answered = await _answers(world, at, key, mode, action)
-                        expected = is_answered(home, mode, action, at, reaches)
+                        expected = can_be_answered(home, mode, action, at, reaches)
                         assert answered == expected, f"{action} at {at}, {mode.name}, {home}"
 
     in_world(seed, Options(nodes=5), scenario)

@@ -8,7 +8,12 @@ from itertools import combinations
 import numpy as np
 import pytest
 
-from chaos.checkers.predictions.staleness import NO_TIME, Reading, Writing, visibility
+from chaos.checkers.predictions.staleness import (
+    NO_TIME,
+    ReadDelays,
+    WriteDelays,
+    simulate_visibility,
+)
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -61,11 +66,11 @@ def test_reads_of_the_quickest_replicas_are_as_stale_as_predicted(r):
             reads = (get(world, at, key, ReadQuorum(n=3, r=r)) for at in world.names)
             seen += map(len, await asyncio.gather(*reads))
             there_s, back_s = legs(samples_s, writer, replicas)
-            writing = Writing(there_s=there_s, back_s=back_s, w=1)
+            writing = WriteDelays(outward_s=there_s, return_s=back_s, w=1)
             for at in world.names:
                 there_s, back_s = legs(samples_s, at, replicas)
-                reading = Reading(there_s=there_s, back_s=back_s, r=r)
-                curve = visibility(writing, reading, np.random.default_rng(0), trials=50)
+                reading = ReadDelays(outward_s=there_s, return_s=back_s, r=r)
+                curve = simulate_visibility(writing, reading, np.random.default_rng(0), trials=50)
                 predicted.append(curve.chance(0.005))
         assert np.mean(predicted) < 0.95
         assert np.mean(seen) == pytest.approx(np.mean(predicted), abs=0.02)

@@ -1,4 +1,4 @@
-"""What stands in a history file: JSON objects, each with the place where it begins.
+"""What stands in a history file: JSON objects, each with the position where it begins.
 
 The manual asks for one object a line. A JSON array, objects over several lines, a byte-order mark,
 UTF-16 (which PowerShell writes) and gzip can be told without doubt, so they are read as well.
@@ -23,10 +23,10 @@ _BETWEEN: Final = re.compile(r"[\s,\[\]\ufeff]*")
 _SHOWN_MAX: Final = 40
 
 
-class Entry(NamedTuple):
-    """One JSON object; `place` is `line 7`, or `line 1, object 7` if it is not the first there."""
+class JsonEntry(NamedTuple):
+    """One JSON object; `position` is `line 7`, or `line 1, object 7` after others there."""
 
-    place: str
+    position: str
     fields: dict[str, object]
 
 
@@ -42,7 +42,7 @@ def _parse_number(text: str) -> int | float:
 DECODER: Final = json.JSONDecoder(parse_float=_parse_number)
 
 
-def entries(content: bytes) -> Iterator[Entry]:
+def parse_entries(content: bytes) -> Iterator[JsonEntry]:
     """The objects in a file.
 
     Raises:
@@ -54,19 +54,19 @@ def entries(content: bytes) -> Iterator[Entry]:
     while at < len(text):
         passed = text.count("\n", counted_to, at)
         line, in_line, counted_to = line + passed, 1 if passed else in_line + 1, at
-        place = f"line {line}" if in_line == 1 else f"line {line}, object {in_line}"
+        position = f"line {line}" if in_line == 1 else f"line {line}, object {in_line}"
         if text[at] != "{":
-            raise RecordingError(f"{place}: needed a JSON object, got {_shown(text, at)}")
+            raise RecordingError(f"{position}: needed a JSON object, got {_shown(text, at)}")
         try:
             fields, end = DECODER.raw_decode(text, at)
         except json.JSONDecodeError as error:
             raise RecordingError(
-                f"{place}: needed a whole JSON object, got {_shown(text, at)}:"
+                f"{position}: needed a whole JSON object, got {_shown(text, at)}:"
                 f" {error.msg} at {_shown(text, error.pos)}"
             ) from None
         except (ValueError, RecursionError) as error:
-            raise RecordingError(f"{place}: needed a usual JSON object: {error}") from None
-        yield Entry(place, fields)
+            raise RecordingError(f"{position}: needed a usual JSON object: {error}") from None
+        yield JsonEntry(position, fields)
         at = _end_of_gap(text, end)
 
 

@@ -15,7 +15,7 @@ _ISO_8601: Final = re.compile(
 )
 
 
-class Clock(enum.StrEnum):
+class ClockKind(enum.StrEnum):
     """What a time counts from."""
 
     NUMBER = "a number"
@@ -27,10 +27,10 @@ class Instant(NamedTuple):
     """A time in seconds, and its kind of clock."""
 
     at_s: float
-    clock: Clock
+    clock: ClockKind
 
 
-def instant(value: object) -> Instant | None:
+def parse_instant(value: object) -> Instant | None:
     """Parse a time in seconds or ISO 8601; None for anything else, milliseconds included."""
     if isinstance(value, str):
         if found := _ISO_8601.fullmatch(value.strip()):
@@ -42,7 +42,7 @@ def instant(value: object) -> Instant | None:
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None
     # An int may be too large for a float, and NaN is not below anything.
-    return Instant(float(value), Clock.NUMBER) if abs(value) < _SECONDS_MAX else None
+    return Instant(float(value), ClockKind.NUMBER) if abs(value) < _SECONDS_MAX else None
 
 
 def _date(found: re.Match[str]) -> Instant | None:
@@ -57,4 +57,4 @@ def _date(found: re.Match[str]) -> Instant | None:
     ahead_s = 60 * (60 * int(hours or 0) + int(minutes or 0)) * (1 if sign == "+" else -1)
     # The fraction comes last, so that it is rounded alike in every time zone.
     at_s = calendar.timegm((year, month, day, hour, minute, second)) - ahead_s + fraction_s
-    return Instant(at_s, Clock.WORLD if utc or sign else Clock.LOCAL)
+    return Instant(at_s, ClockKind.WORLD if utc or sign else ClockKind.LOCAL)

@@ -8,15 +8,15 @@ import enum
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from chaos.checkers.history.orders import Orders, search
-from chaos.checkers.history.phantom_values import inventions
+from chaos.checkers.history.orders import OrderResults, search_orders
+from chaos.checkers.history.phantom_values import find_phantom_values
 from chaos.checkers.history.reading import History
-from chaos.checkers.history.reads import SETTLED_S, Reads
-from chaos.checkers.history.session_guarantees import Pasts
-from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, overall
+from chaos.checkers.history.reads import SETTLED_S, ReadResults
+from chaos.checkers.history.session_guarantees import SessionResults
+from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, worst_verdict
 from chaos.checkers.rules.sessions import Guarantee
-from chaos.checkers.support.messages import counted
-from chaos.checkers.support.missed_writes import is_read
+from chaos.checkers.support.missed_writes import is_answered_read
+from dynamo.core.reports.wording import pluralize
 
 
 class HistoryRule(enum.StrEnum):
@@ -54,42 +54,44 @@ _BLIND: Final = (
 _NOT_READ: Final = "no read that counts followed an acknowledged write to its key"
 
 
-class Judged(NamedTuple):
+class HistoryOutcomes(NamedTuple):
     """The outcome of each rule, INVALID if undecided, and a remark on what was left out."""
 
     rules: tuple[RuleOutcome, ...]
     remark: str = ""
 
 
-def judge(history: History) -> Judged:
+def judge_history(history: History) -> HistoryOutcomes:
     """Check every rule."""
-    count = sum(map(is_read, history.operations))
+    count = sum(map(is_answered_read, history.operations))
     if not count:
-        return Judged(_undecided(HistoryRule, "no read was answered"))
-    invented = [*inventions(history)]
+        return HistoryOutcomes(_undecided(HistoryRule, "no read was answered"))
+    invented = [*find_phantom_values(history)]
     written = HistoryRule.WRITTEN.for_subject("read").judge(None, count, breaches=invented)
     if history.keeps_siblings and not history.contexts:
         blind = (HistoryRule.KEPT, HistoryRule.OWN, HistoryRule.ONWARD, HistoryRule.FRESH)
-        return Judged((written, *_undecided(blind, _BLIND), _order(search(history, invented))))
-    reads, pasts = Reads(history), Pasts(history)
+        return HistoryOutcomes(
+            (written, *_undecided(blind, _BLIND), _order(search_orders(history, invented)))
+        )
+    reads, pasts = ReadResults(history), SessionResults(history)
     suspects = [*invented, *reads.stale, *pasts.broken[Guarantee.MONOTONIC_READS]]
-    order = _order(search(history, suspects))
-    return Judged(
+    order = _order(search_orders(history, suspects))
+    return HistoryOutcomes(
         (written, _losses(reads), *_sessions(pasts), _staleness(reads), order),
         remark=_left_out(reads),
     )
 
 
-def decide(judged: Judged, level: str) -> Verdict:
+def verdict_for_level(judged: HistoryOutcomes, level: str) -> Verdict:
     """The verdict on a store that promises one of `LEVELS`."""
-    return overall(one.verdict for one in judged.rules if one.rule in LEVELS[level])
+    return worst_verdict(one.verdict for one in judged.rules if one.rule in LEVELS[level])
 
 
-def _left_out(reads: Reads) -> str:
-    if not reads.unclear:
+def _left_out(reads: ReadResults) -> str:
+    if not reads.ambiguous:
         return ""
     return (
-        f"{counted(reads.unclear, 'read')} showed a value that was written to its key several"
+        f"{pluralize(reads.ambiguous, 'read')} showed a value that was written to its key several"
         " times. Only the first and the last rule look at these."
     )
 
@@ -98,33 +100,33 @@ def _undecided(rules: Iterable[HistoryRule], reason: str) -> tuple[RuleOutcome, 
     return tuple(rule.for_subject().judge(None, unknown=reason) for rule in rules)
 
 
-def _losses(reads: Reads) -> RuleOutcome:
+def _losses(reads: ReadResults) -> RuleOutcome:
     unknown = "" if reads.looked_for else _NOT_READ
     if reads.unsettled:
         unknown = (
-            f"the last read of a key missed {counted(len(reads.unsettled), 'write')} that may have"
-            f" been on the way: read every key once more, {SETTLED_S:g} s after the last write or"
-            " later"
+            f"the last read of a key missed {pluralize(len(reads.unsettled), 'write')} that may"
+            f" have been on the way: read every key once more, {SETTLED_S:g} s after the last write"
+            " or later"
         )
     rule = HistoryRule.KEPT.for_subject("acknowledged write")
     return rule.judge(None, reads.looked_for, breaches=reads.lost, unknown=unknown)
 
 
-def _sessions(pasts: Pasts) -> Iterator[RuleOutcome]:
+def _sessions(pasts: SessionResults) -> Iterator[RuleOutcome]:
     for guarantee, past in zip(Guarantee, ("written", "seen"), strict=True):
         rule, count = HistoryRule(guarantee).for_subject("read"), pasts.reads[guarantee]
         unknown = "" if count else f"no client read a key of which it had {past} a value"
         yield rule.judge(None, count, breaches=pasts.broken[guarantee], unknown=unknown)
 
 
-def _staleness(reads: Reads) -> RuleOutcome:
+def _staleness(reads: ReadResults) -> RuleOutcome:
     rule, count = HistoryRule.FRESH.for_subject("read"), reads.after_writes
     depths = {"most_writes_missed": reads.versions_max, "oldest_s": reads.behind_s_max}
     numbers, unknown = depths if reads.stale else {}, "" if count else _NOT_READ
     return rule.judge(None, count, numbers, breaches=reads.stale, unknown=unknown)
 
 
-def _order(orders: Orders) -> RuleOutcome:
+def _order(orders: OrderResults) -> RuleOutcome:
     rule, given_up = HistoryRule.ORDERED.for_subject("key"), len(orders.undecided)
-    unknown = f"the search was given up for {counted(given_up, 'key')}" if given_up else ""
+    unknown = f"the search was given up for {pluralize(given_up, 'key')}" if given_up else ""
     return rule.judge(None, orders.keys, breaches=orders.refuted, unknown=unknown)

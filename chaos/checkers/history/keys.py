@@ -6,35 +6,35 @@ from typing import NamedTuple
 
 from chaos.checkers.history.reading import History
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
-from chaos.checkers.support.missed_writes import is_read
-from chaos.checkers.support.objects import by_object
+from chaos.checkers.support.missed_writes import is_answered_read
+from chaos.checkers.support.objects import group_by_key
 
 
-class Key(NamedTuple):
+class KeyHistory(NamedTuple):
     """One key.
 
     Attributes:
-        operations: all but writes that failed for certain, and `unclear`; with contexts.
+        operations: all but writes that failed for certain, and `ambiguous`; with contexts.
         reads: the clients' own among them.
-        unclear: reads of a value that was written to the key several times, so that nobody knows
+        ambiguous: reads of a value that was written to the key several times, so that nobody knows
             from which of these writes it is.
     """
 
     operations: list[Operation]
     reads: list[Operation]
-    unclear: list[Operation]
+    ambiguous: list[Operation]
 
 
-def keys(history: History) -> Iterator[Key]:
+def split_by_key(history: History) -> Iterator[KeyHistory]:
     """Each key of a history."""
-    for own in by_object((*history.operations, *history.contexts)).values():
+    for own in group_by_key((*history.operations, *history.contexts)).values():
         effective = [op for op in own if not (op.is_write and op.outcome is Outcome.FAIL)]
         writes = Counter(op.written for op in effective if op.action is Action.PUT)
-        key = Key([], [], [])
+        key = KeyHistory([], [], [])
         for operation in effective:
-            is_own_read = is_read(operation) and operation.index > 0
+            is_own_read = is_answered_read(operation) and operation.index > 0
             if is_own_read and any(writes[text] > 1 for text in operation.shown or ()):
-                key.unclear.append(operation)
+                key.ambiguous.append(operation)
                 continue
             key.operations.append(operation)
             if is_own_read:

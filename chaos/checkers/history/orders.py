@@ -9,18 +9,23 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from chaos.checkers.history.reading import History
-from chaos.checkers.history.wording import quoted
-from chaos.checkers.linearizability.history_check import NotLinearizable, Result, Unknown, check
+from chaos.checkers.history.wording import quote
+from chaos.checkers.linearizability.history_check import (
+    NotLinearizable,
+    Result,
+    SearchGivenUp,
+    check,
+)
 from chaos.checkers.outcomes import Breach
 from chaos.checkers.recordings.recording import Action, Operation
-from chaos.checkers.support.objects import by_object
+from chaos.checkers.support.objects import group_by_key
 
 GIVEN_UP_MAX: Final = 10
 """After so many searches that found nothing in their time, 3 s each, no more are begun."""
 
 
 @dataclass(slots=True, kw_only=True)
-class Orders:
+class OrderResults:
     """The number of keys, those that are not linearizable, and those that were given up."""
 
     keys: int
@@ -28,20 +33,20 @@ class Orders:
     undecided: list[str] = field(default_factory=list)
 
 
-def search(history: History, suspects: Iterable[Breach]) -> Orders:
+def search_orders(history: History, suspects: Iterable[Breach]) -> OrderResults:
     """Search each key for an order. `suspects` are reads that missed a write, with that write."""
-    keys = by_object(history.operations)
+    keys = group_by_key(history.operations)
     proofs: dict[str, tuple[int, ...]] = {}
     for suspect in suspects:
         proofs.setdefault(history.operation(suspect.operations[0]).key, suspect.operations)
-    found = Orders(keys=len(keys))
+    found = OrderResults(keys=len(keys))
     for (_, key), own in sorted(keys.items(), key=lambda item: len(item[1])):
-        result: Result = Unknown(steps=0)
+        result: Result = SearchGivenUp(steps=0)
         if key in proofs:
             result = check(_on_these_values(history, own, proofs[key]))
         if not isinstance(result, NotLinearizable) and len(found.undecided) < GIVEN_UP_MAX:
             result = check(own)
-        if isinstance(result, Unknown):
+        if isinstance(result, SearchGivenUp):
             found.undecided.append(key)
         if isinstance(result, NotLinearizable):
             found.refuted.append(_breach(history, key, result))
@@ -49,8 +54,8 @@ def search(history: History, suspects: Iterable[Breach]) -> Orders:
 
 
 def _breach(history: History, key: str, result: NotLinearizable) -> Breach:
-    places = ", ".join(map(history.place, sorted(result.operations)))
-    return Breach(f"{quoted(key)}: {result.description} ({places})", result.operations)
+    positions = ", ".join(map(history.position, sorted(result.operations)))
+    return Breach(f"{quote(key)}: {result.description} ({positions})", result.operations)
 
 
 def _on_these_values(

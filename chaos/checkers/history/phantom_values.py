@@ -3,13 +3,13 @@
 from collections.abc import Iterator
 
 from chaos.checkers.history.reading import History
-from chaos.checkers.history.wording import quoted, shown_in
+from chaos.checkers.history.wording import describe_read, quote
 from chaos.checkers.outcomes import Breach
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
-from chaos.checkers.support.missed_writes import is_read
+from chaos.checkers.support.missed_writes import is_answered_read
 
 
-def inventions(history: History) -> Iterator[Breach]:
+def find_phantom_values(history: History) -> Iterator[Breach]:
     """Each value in a read that no write can have put there."""
     first: dict[tuple[str, str | None], Operation] = {}
     failed: dict[tuple[str, str | None], Operation] = {}
@@ -20,19 +20,19 @@ def inventions(history: History) -> Iterator[Breach]:
                 failed.setdefault(name, operation)
             elif name not in first or operation.invoked_s < first[name].invoked_s:
                 first[name] = operation
-    for read in filter(is_read, history.operations):
+    for read in filter(is_answered_read, history.operations):
         for text in read.shown or ():
             name = (read.key, text)
             write = first.get(name) or failed.get(name)
             if write is None:
-                why = f"nobody wrote {quoted(text)} to {quoted(read.key)}"
+                why = f"nobody wrote {quote(text)} to {quote(read.key)}"
                 if not text:
                     why += " (null stands for nothing)"
             elif name not in first:
-                why = f"{history.place(write.index)}, which wrote {quoted(text)}, had failed"
+                why = f"{history.position(write.index)}, which wrote {quote(text)}, had failed"
             elif write.invoked_s > read.returned_s:
-                why = f"{history.place(write.index)} began to write {quoted(text)} afterwards"
+                why = f"{history.position(write.index)} began to write {quote(text)} afterwards"
             else:
                 continue
             evidence = (read.index,) if write is None else (write.index, read.index)
-            yield Breach(f"{shown_in(history, read.index)}, and {why}", evidence)
+            yield Breach(f"{describe_read(history, read.index)}, and {why}", evidence)

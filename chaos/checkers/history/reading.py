@@ -14,8 +14,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from chaos.checkers.history.entries import Entry, entries
-from chaos.checkers.history.instants import Clock, instant
+from chaos.checkers.history.entries import JsonEntry, parse_entries
+from chaos.checkers.history.instants import ClockKind, parse_instant
 from chaos.checkers.history.spellings import Spellings
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
@@ -45,14 +45,14 @@ class History:
 
     Attributes:
         operations: in the order of the file; the index of the first is 1.
-        places: where each is found in the file: `line 7`.
+        positions: where each is found in the file: `line 7`.
         contexts: for each write that says what it `saw`, a read that shows just that, on which the
             write is based; none where the store has one value for a key.
         keeps_siblings: reads show `values`, so the store keeps all that nobody replaced.
     """
 
     operations: tuple[Operation, ...]
-    places: tuple[str, ...]
+    positions: tuple[str, ...]
     contexts: tuple[Operation, ...] = ()
     keeps_siblings: bool = False
 
@@ -64,9 +64,9 @@ class History:
     def operation(self, index: int) -> Operation:
         return self.operations[index - 1]
 
-    def place(self, index: int) -> str:
+    def position(self, index: int) -> str:
         """An operation's position in the file."""
-        return self.places[index - 1]
+        return self.positions[index - 1]
 
 
 def read_history(content: bytes) -> History:
@@ -75,8 +75,8 @@ def read_history(content: bytes) -> History:
     Raises:
         RecordingError: it is none; the text says where, what was needed and what was found.
     """
-    reader = _Reader(Spellings(islice(entries(content), OPERATIONS_MAX)))
-    for entry in entries(content):
+    reader = _Reader(Spellings(islice(parse_entries(content), OPERATIONS_MAX)))
+    for entry in parse_entries(content):
         reader.add(entry)
     return reader.history()
 
@@ -93,24 +93,24 @@ class _Reader:
 
     spellings: Spellings
     operations: list[Operation] = field(default_factory=list)
-    places: list[str] = field(default_factory=list)
+    positions: list[str] = field(default_factory=list)
     contexts: list[Operation] = field(default_factory=list)
     keeps_siblings: bool = False
     ids: dict[str, str] = field(default_factory=dict)
     of_keys: Counter[str] = field(default_factory=Counter)
-    clock: tuple[Clock, str] | None = None
+    clock: tuple[ClockKind, str] | None = None
 
     def history(self) -> History:
-        _one_at_a_time(self.operations, self.places)
+        _one_at_a_time(self.operations, self.positions)
         zero_s = _zero_s(self.operations)
         return History(
             operations=tuple(_since(zero_s, self.operations)),
-            places=tuple(self.places),
+            positions=tuple(self.positions),
             contexts=tuple(_since(zero_s, self.contexts)) if self.keeps_siblings else (),
             keeps_siblings=self.keeps_siblings,
         )
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: JsonEntry) -> None:
         self._note_id(entry)
         client, key = self._text(entry, "client"), self._text(entry, "key")
         action, outcome = _word(entry, "op", _ACTIONS), _word(entry, "result", _OUTCOMES)
@@ -148,43 +148,43 @@ class _Reader:
             shown=self._shown(entry) if (action, outcome) == (Action.GET, Outcome.OK) else None,
         )
         self.operations.append(self._based(entry, operation))
-        self.places.append(entry.place)
+        self.positions.append(entry.position)
 
-    def _note_id(self, entry: Entry) -> None:
+    def _note_id(self, entry: JsonEntry) -> None:
         if entry.fields.get("id") is None:
             return
         name = self._text(entry, "id")
         if name in self.ids:
             raise _refused(entry, 'an "id" of its own', f"{name!r}, as in {self.ids[name]}")
-        self.ids[name] = entry.place
+        self.ids[name] = entry.position
 
-    def _text(self, entry: Entry, name: str) -> str:
+    def _text(self, entry: JsonEntry, name: str) -> str:
         return self.spellings.normalize(name, _given(entry, name))
 
-    def _texts(self, entry: Entry, name: str) -> tuple[str, ...]:
+    def _texts(self, entry: JsonEntry, name: str) -> tuple[str, ...]:
         values = _given(entry, name)
         if not isinstance(values, list) or None in values:
             raise _refused(entry, f'"{name}" to be a list of values', _json(values))
         return tuple(dict.fromkeys(self.spellings.normalize("value", one) for one in values))
 
-    def _written(self, entry: Entry, action: Action, index: int) -> str | None:
+    def _written(self, entry: JsonEntry, action: Action, index: int) -> str | None:
         if action is Action.PUT:
             return self._text(entry, "value")
         return f"\0deletion {index}" if action is Action.DELETE else None
 
-    def _time(self, entry: Entry, name: str) -> float:
+    def _time(self, entry: JsonEntry, name: str) -> float:
         value = _given(entry, name)
-        found = instant(value)
+        found = parse_instant(value)
         if found is None:
             raise _refused(entry, f'"{name}" in seconds, or a date in ISO 8601', _json(value))
         if self.clock is None:
-            self.clock = (found.clock, entry.place)
-        clock, place = self.clock
+            self.clock = (found.clock, entry.position)
+        clock, position = self.clock
         if found.clock is not clock:
-            raise _refused(entry, f'"{name}" as {clock}, as in {place}', found.clock)
+            raise _refused(entry, f'"{name}" as {clock}, as in {position}', found.clock)
         return found.at_s
 
-    def _shown(self, entry: Entry) -> tuple[str, ...]:
+    def _shown(self, entry: JsonEntry) -> tuple[str, ...]:
         if "values" in entry.fields:
             self.keeps_siblings = True
             return self._texts(entry, "values")
@@ -192,14 +192,14 @@ class _Reader:
             raise _refused(entry, '"value" (null: nothing was there) or "values"', "neither")
         return () if entry.fields["value"] is None else (self._text(entry, "value"),)
 
-    def _based(self, entry: Entry, operation: Operation) -> Operation:
+    def _based(self, entry: JsonEntry, operation: Operation) -> Operation:
         """Base a write that has `saw` on an artificial read of these values."""
         if not operation.is_write or entry.fields.get("saw") is None:
             return operation
         context = msgspec.structs.replace(
             operation,
             index=-1 - operation.index,
-            client=f"context of {entry.place}",
+            client=f"context of {entry.position}",
             action=Action.GET,
             outcome=Outcome.OK,
             returned_s=operation.invoked_s,
@@ -213,8 +213,8 @@ class _Reader:
 # ---- fields
 
 
-def _refused(entry: Entry, needed: str, got: str) -> RecordingError:
-    return RecordingError(f"{entry.place}: needed {needed}; got {got}")
+def _refused(entry: JsonEntry, needed: str, got: str) -> RecordingError:
+    return RecordingError(f"{entry.position}: needed {needed}; got {got}")
 
 
 def _json(value: object) -> str:
@@ -223,7 +223,7 @@ def _json(value: object) -> str:
     return text if len(text) <= _LETTERS_MAX else f"{text[:_LETTERS_MAX]}..."
 
 
-def _given(entry: Entry, name: str) -> object:
+def _given(entry: JsonEntry, name: str) -> object:
     value = entry.fields.get(name)
     if value is None:
         got = "null" if name in entry.fields else f"only {_json([*entry.fields])}"
@@ -231,7 +231,7 @@ def _given(entry: Entry, name: str) -> object:
     return value
 
 
-def _word(entry: Entry, name: str, words: Mapping[str, _T]) -> _T:
+def _word(entry: JsonEntry, name: str, words: Mapping[str, _T]) -> _T:
     value = _given(entry, name)
     found = words.get(value.lower()) if isinstance(value, str) else None
     if found is None:
@@ -242,7 +242,7 @@ def _word(entry: Entry, name: str, words: Mapping[str, _T]) -> _T:
 # ---- times
 
 
-def _one_at_a_time(operations: Iterable[Operation], places: Sequence[str]) -> None:
+def _one_at_a_time(operations: Iterable[Operation], positions: Sequence[str]) -> None:
     """Refuse clients that did two things at a time: their sessions have no order."""
     clients: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
@@ -252,8 +252,8 @@ def _one_at_a_time(operations: Iterable[Operation], places: Sequence[str]) -> No
         for before, after in pairwise(own):
             if after.invoked_s < before.returned_s:
                 raise RecordingError(
-                    f"{places[after.index - 1]}: needed a client that does one thing at a time; got"
-                    f" {client!r}, which was still busy with {places[before.index - 1]}:"
+                    f"{positions[after.index - 1]}: needed a client that does one thing at a time;"
+                    f" got {client!r}, which was still busy with {positions[before.index - 1]}:"
                     " give each thread or connection a name of its own"
                 )
 

@@ -2,22 +2,22 @@
 
 from typing import Final
 
-from chaos.checkers.history.keys import Key, keys
+from chaos.checkers.history.keys import KeyHistory, split_by_key
 from chaos.checkers.history.reading import History
-from chaos.checkers.history.wording import quoted, shown_in, written_in
+from chaos.checkers.history.wording import describe_read, describe_write, quote
 from chaos.checkers.outcomes import Breach
-from chaos.checkers.rules.staleness import ReadCheck, read_checks
-from chaos.checkers.support.missed_writes import acknowledged
+from chaos.checkers.rules.staleness import ReadCheck, check_reads
+from chaos.checkers.support.missed_writes import acknowledged_writes
 
 SETTLED_S: Final = 1.0
 """So long after the last write to a key, what a read misses is taken for lost."""
 
 
-class Reads:
+class ReadResults:
     """All reads of a history together.
 
     Attributes:
-        unclear: how many showed a value that was written several times; no other number has them.
+        ambiguous: how many showed a value that was written several times; no other number has them.
         after_writes: how many began when a write to their key had been acknowledged.
         stale: those of them that missed one.
         versions_max: how many acknowledged writes one of these missed.
@@ -29,7 +29,7 @@ class Reads:
 
     def __init__(self, history: History) -> None:
         self._history = history
-        self.unclear = 0
+        self.ambiguous = 0
         self.after_writes = 0
         self.stale: list[Breach] = []
         self.versions_max = 0
@@ -37,15 +37,15 @@ class Reads:
         self.looked_for = 0
         self.lost: list[Breach] = []
         self.unsettled: list[Breach] = []
-        for key in keys(history):
+        for key in split_by_key(history):
             self._add(key)
 
-    def _add(self, key: Key) -> None:
-        self.unclear += len(key.unclear)
-        checks = {one.operation: one for one in read_checks(key.operations, self._history.modes)}
+    def _add(self, key: KeyHistory) -> None:
+        self.ambiguous += len(key.ambiguous)
+        checks = {one.operation: one for one in check_reads(key.operations, self._history.modes)}
         for read in key.reads:
             self._add_staleness(checks[read.index])
-        last = max((*key.reads, *key.unclear), key=lambda read: read.invoked_s, default=None)
+        last = max((*key.reads, *key.ambiguous), key=lambda read: read.invoked_s, default=None)
         if last is not None and last.index in checks:
             self._add_losses(key, checks[last.index])
 
@@ -54,23 +54,26 @@ class Reads:
         if not check.missed:
             return
         oldest = check.missed[0]
-        said = (
-            f"{shown_in(self._history, check.operation)} {check.behind_s:.3f} s after"
-            f" {written_in(self._history, oldest)} was acknowledged"
+        text = (
+            f"{describe_read(self._history, check.operation)} {check.behind_s:.3f} s after"
+            f" {describe_write(self._history, oldest)} was acknowledged"
         )
-        self.stale.append(Breach(said, (oldest, check.operation)))
+        self.stale.append(Breach(text, (oldest, check.operation)))
         self.versions_max = max(self.versions_max, len(check.missed))
         self.behind_s_max = max(self.behind_s_max, check.behind_s)
 
-    def _add_losses(self, key: Key, last: ReadCheck) -> None:
+    def _add_losses(self, key: KeyHistory, last: ReadCheck) -> None:
         writes = [operation for operation in key.operations if operation.is_write]
-        self.looked_for += sum(write.returned_s < last.at_s for write in acknowledged(writes))
+        self.looked_for += sum(
+            write.returned_s < last.at_s for write in acknowledged_writes(writes)
+        )
         ended_s = max((write.returned_s for write in writes), default=last.at_s)
         found = self.lost if last.at_s - ended_s >= SETTLED_S else self.unsettled
         for write in map(self._history.operation, last.missed):
-            said = (
-                f"{written_in(self._history, write.index)}:"
-                f" {shown_in(self._history, last.operation)} {last.at_s - write.returned_s:.3f} s"
-                f" later, and is the last read of {quoted(write.key)}"
+            text = (
+                f"{describe_write(self._history, write.index)}:"
+                f" {describe_read(self._history, last.operation)}"
+                f" {last.at_s - write.returned_s:.3f} s later, and is the last read of"
+                f" {quote(write.key)}"
             )
-            found.append(Breach(said, (write.index, last.operation)))
+            found.append(Breach(text, (write.index, last.operation)))

@@ -2,15 +2,15 @@
 
 from collections.abc import Iterable
 
-from chaos.checkers.history.keys import keys
+from chaos.checkers.history.keys import split_by_key
 from chaos.checkers.history.reading import History
-from chaos.checkers.history.wording import quoted, shown_in, written_in
+from chaos.checkers.history.wording import describe_read, describe_write, quote
 from chaos.checkers.outcomes import Breach
 from chaos.checkers.recordings.recording import Operation, Outcome
-from chaos.checkers.rules.sessions import Guarantee, Violation, sessions
+from chaos.checkers.rules.sessions import Guarantee, Violation, find_violations
 
 
-class Pasts:
+class SessionResults:
     """The session guarantees of all clients.
 
     Attributes:
@@ -22,9 +22,9 @@ class Pasts:
         self._history = history
         self.reads = dict.fromkeys(Guarantee, 0)
         self.broken: dict[Guarantee, list[Breach]] = {guarantee: [] for guarantee in Guarantee}
-        for key in keys(history):
+        for key in split_by_key(history):
             self._count(key.operations)
-            for violation in sessions(key.operations, history.modes).violations:
+            for violation in find_violations(key.operations, history.modes).violations:
                 if violation.read > 0:
                     self.broken[violation.guarantee].append(self._breach(violation))
 
@@ -46,8 +46,8 @@ class Pasts:
         write = violation.missed[-1]
         client = self._history.operation(violation.read).client
         past = "written" if violation.guarantee is Guarantee.READ_YOUR_WRITES else "seen"
-        said = (
-            f"{shown_in(self._history, violation.read)} to {quoted(client)}, who had {past}"
-            f" {written_in(self._history, write)}"
+        text = (
+            f"{describe_read(self._history, violation.read)} to {quote(client)}, who had {past}"
+            f" {describe_write(self._history, write)}"
         )
-        return Breach(said, (write, violation.read))
+        return Breach(text, (write, violation.read))

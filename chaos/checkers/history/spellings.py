@@ -8,13 +8,13 @@ import json
 from collections.abc import Iterable
 from contextlib import suppress
 
-from chaos.checkers.history.entries import DECODER, Entry
+from chaos.checkers.history.entries import DECODER, JsonEntry
 
 
 class Spellings:
     """Knows what a file has besides texts. The items of `values` and `saw` count as `value`."""
 
-    def __init__(self, entries: Iterable[Entry]) -> None:
+    def __init__(self, entries: Iterable[JsonEntry]) -> None:
         self._typed = {name: set[str]() for name in ("client", "key", "id", "value")}
         for _, fields in entries:
             found = [(name, fields.get(name)) for name in self._typed]

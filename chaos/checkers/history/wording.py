@@ -8,19 +8,19 @@ from chaos.checkers.recordings.recording import Action
 _LETTERS_MAX: Final = 24
 
 
-def shown_in(history: History, read: int) -> str:
+def describe_read(history: History, read: int) -> str:
     """What a read says: `line 6 shows 'x1'`."""
     texts = history.operation(read).shown or ()
-    return f"{history.place(read)} shows {' and '.join(map(quoted, texts)) or 'nothing'}"
+    return f"{history.position(read)} shows {' and '.join(map(quote, texts)) or 'nothing'}"
 
 
-def written_in(history: History, write: int) -> str:
+def describe_write(history: History, write: int) -> str:
     """What a write stored: `'x2' (line 3)`."""
     operation = history.operation(write)
-    value = "a deletion" if operation.action is Action.DELETE else quoted(operation.written or "")
-    return f"{value} ({history.place(write)})"
+    value = "a deletion" if operation.action is Action.DELETE else quote(operation.written or "")
+    return f"{value} ({history.position(write)})"
 
 
-def quoted(text: str) -> str:
+def quote(text: str) -> str:
     """A value or key, cut where it is too long."""
     return repr(text if len(text) <= _LETTERS_MAX else f"{text[: _LETTERS_MAX - 1]}…")

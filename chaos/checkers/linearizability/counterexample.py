@@ -6,11 +6,17 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from chaos.checkers.linearizability.register import Call, Search, State, indexes, that_matter
+from chaos.checkers.linearizability.register import (
+    Call,
+    RegisterSearch,
+    State,
+    call_indexes,
+    drop_unread_writes,
+)
 from chaos.checkers.recordings.values import named
 
 
-class Refuting:
+class ShrinkPredicate:
     """Tells whether calls have no order. Once its steps are used up it says no: shrinking ends."""
 
     def __init__(self, initial: State, steps: int) -> None:
@@ -18,13 +24,13 @@ class Refuting:
         self._left = steps
 
     def __call__(self, calls: Sequence[Call]) -> bool:
-        search = Search(calls, self._initial)
+        search = RegisterSearch(calls, self._initial)
         found = search.run(self._left)
         self._left -= search.steps
         return found is not None and not found.complete
 
 
-def smallest(calls: list[Call], is_refuted: Refuting) -> list[Call]:
+def shrink_calls(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call]:
     """Leave out what is not needed to see that there is no order.
 
     A history that has an order still has one without some of its reads, or without a value that
@@ -36,7 +42,7 @@ def smallest(calls: list[Call], is_refuted: Refuting) -> list[Call]:
         before = len(few)
         few = _without_single(_without_values(few, is_refuted), is_refuted)
     # A value may have been read before it was written; who wrote it belongs to the proof.
-    kept = set(indexes(few))
+    kept = set(call_indexes(few))
     orphans = {call.state for call in few} - {call.state for call in few if call.is_write}
     return [
         call
@@ -45,9 +51,9 @@ def smallest(calls: list[Call], is_refuted: Refuting) -> list[Call]:
     ]
 
 
-def _shortest_prefix(calls: Sequence[Call], is_refuted: Refuting) -> list[Call]:
+def _shortest_prefix(calls: Sequence[Call], is_refuted: ShrinkPredicate) -> list[Call]:
     """The shortest beginning of the history that already has no order."""
-    returns_s = sorted({call.until_s for call in calls if not call.may_never_be})
+    returns_s = sorted({call.until_s for call in calls if not call.is_indeterminate})
     first = bisect_left(
         returns_s,
         True,
@@ -59,7 +65,7 @@ def _shortest_prefix(calls: Sequence[Call], is_refuted: Refuting) -> list[Call]:
 
 def _known_at(calls: Iterable[Call], at_s: float) -> list[Call]:
     """What an observer knew then: writes under way may take effect later, or never."""
-    return that_matter(
+    return drop_unread_writes(
         [
             call if call.until_s <= at_s else call._replace(until_s=math.inf)
             for call in calls
@@ -68,7 +74,7 @@ def _known_at(calls: Iterable[Call], at_s: float) -> list[Call]:
     )
 
 
-def _without_values(calls: list[Call], is_refuted: Refuting) -> list[Call]:
+def _without_values(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call]:
     """Remove as many values as possible, in ever smaller groups (Zeller's ddmin)."""
     heap = max(len({call.state for call in calls}) // 2, 1)
     while True:
@@ -83,7 +89,7 @@ def _without_values(calls: list[Call], is_refuted: Refuting) -> list[Call]:
         heap //= 2
 
 
-def _without_single(calls: list[Call], is_refuted: Refuting) -> list[Call]:
+def _without_single(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call]:
     """Leave out reads, then writes that nobody reads, one by one."""
     for call in sorted(calls, key=lambda call: call.is_write):
         rest = [other for other in calls if other is not call]
@@ -96,7 +102,7 @@ def _without_single(calls: list[Call], is_refuted: Refuting) -> list[Call]:
 # ---- why, in words
 
 
-def explained(calls: Sequence[Call], initial: State) -> str:
+def explain_calls(calls: Sequence[Call], initial: State) -> str:
     """Why these calls, as few as they are, have no order."""
     return (
         _impossible_read(calls, initial)
@@ -213,7 +219,9 @@ def _told(call: Call) -> str:
     value, began = _name(call.state), _at(call.from_s)
     if not call.is_write:
         return f"{call.client} asked at {began} and was shown {value} by {_at(call.until_s)}"
-    ended = "got no answer" if call.may_never_be else f"had it acknowledged by {_at(call.until_s)}"
+    ended = (
+        "got no answer" if call.is_indeterminate else f"had it acknowledged by {_at(call.until_s)}"
+    )
     return f"{call.client} began to write {value} at {began} and {ended}"
 
 

@@ -16,10 +16,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from chaos.checkers.linearizability.counterexample import Refuting, explained, smallest
-from chaos.checkers.linearizability.register import NOTHING, Search, calls_of, indexes
+from chaos.checkers.linearizability.counterexample import (
+    ShrinkPredicate,
+    explain_calls,
+    shrink_calls,
+)
+from chaos.checkers.linearizability.register import NOTHING, RegisterSearch, call_indexes, calls_of
 from chaos.checkers.recordings.recording import Operation
-from chaos.checkers.support.objects import by_object
+from chaos.checkers.support.objects import group_by_key
 
 STEPS_MAX: Final = 500_000
 """About 3 s and 100 MB; a longer search is given up."""
@@ -41,23 +45,23 @@ class NotLinearizable:
 
     Attributes:
         operations: their indexes, by invocation. Without any one read or value they have an order.
-        longest: the indexes of the most of them that can be ordered, in that order.
+        longest_order: the indexes of the most of them that can be ordered, in that order.
         description: why there is no order, step by step.
     """
 
     operations: tuple[int, ...]
-    longest: tuple[int, ...]
+    longest_order: tuple[int, ...]
     description: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Unknown:
+class SearchGivenUp:
     """The search was given up after so many steps."""
 
     steps: int
 
 
-Result = Linearizable | NotLinearizable | Unknown
+Result = Linearizable | NotLinearizable | SearchGivenUp
 
 
 def check(
@@ -66,26 +70,26 @@ def check(
     """Search for an order of all operations on one key, whose first value is `initial`."""
     calls = calls_of(operations)
     at_first = NOTHING if initial is None else (initial,)
-    found = Search(calls, at_first).run(steps_max)
+    found = RegisterSearch(calls, at_first).run(steps_max)
     if found is None:
-        return Unknown(steps=steps_max)
+        return SearchGivenUp(steps=steps_max)
     if found.complete:
-        return Linearizable(order=indexes(found.order))
-    few = smallest(calls, Refuting(at_first, steps_max * SHRINKING_SHARE))
-    found = Search(few, at_first, looks_ahead=False).run(steps_max)
+        return Linearizable(order=call_indexes(found.order))
+    few = shrink_calls(calls, ShrinkPredicate(at_first, steps_max * SHRINKING_SHARE))
+    found = RegisterSearch(few, at_first, looks_ahead=False).run(steps_max)
     return NotLinearizable(
-        operations=indexes(few),
-        longest=() if found is None else indexes(found.order),
-        description=explained(few, at_first),
+        operations=call_indexes(few),
+        longest_order=() if found is None else call_indexes(found.order),
+        description=explain_calls(few, at_first),
     )
 
 
-def check_each(
+def check_each_key(
     operations: Iterable[Operation], *, steps_max: int = STEPS_MAX
 ) -> dict[tuple[str, str], Result]:
     """Check each object by itself, with nothing in it at first; by bucket and key.
 
     Registers are linearizable together if each of them is (Herlihy and Wing, 3.1).
     """
-    objects = by_object(operations)
+    objects = group_by_key(operations)
     return {place: check(own, steps_max=steps_max) for place, own in objects.items()}

@@ -40,20 +40,20 @@ class Call(NamedTuple):
     until_s: float
 
     @property
-    def may_never_be(self) -> bool:
+    def is_indeterminate(self) -> bool:
         return self.until_s == math.inf
 
 
 def calls_of(operations: Iterable[Operation]) -> list[Call]:
     """The operations that constrain an order, by invocation."""
     calls = [call for operation in operations if (call := _call(operation)) is not None]
-    return sorted(that_matter(calls), key=lambda call: (call.from_s, call.operation))
+    return sorted(drop_unread_writes(calls), key=lambda call: (call.from_s, call.operation))
 
 
-def that_matter(calls: Sequence[Call]) -> list[Call]:
+def drop_unread_writes(calls: Sequence[Call]) -> list[Call]:
     """Drop writes with an unknown outcome that nobody read: an order never needs them."""
     read = {call.state for call in calls if not call.is_write}
-    return [call for call in calls if not call.may_never_be or call.state in read]
+    return [call for call in calls if not call.is_indeterminate or call.state in read]
 
 
 def _call(one: Operation) -> Call | None:
@@ -70,7 +70,7 @@ def _call(one: Operation) -> Call | None:
     return Call(one.index, one.client, one.is_write, state, one.invoked_s, until_s)
 
 
-def indexes(calls: Iterable[Call]) -> tuple[int, ...]:
+def call_indexes(calls: Iterable[Call]) -> tuple[int, ...]:
     """The indexes of their operations."""
     return tuple(call.operation for call in calls)
 
@@ -78,7 +78,7 @@ def indexes(calls: Iterable[Call]) -> tuple[int, ...]:
 # ---- the model
 
 
-class Search(OrderSearch[Call, State]):
+class RegisterSearch(OrderSearch[Call, State]):
     """Searches for an order in which each read shows the last write."""
 
     def __init__(self, calls: Sequence[Call], initial: State, *, looks_ahead: bool = True) -> None:

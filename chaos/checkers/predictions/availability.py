@@ -39,7 +39,7 @@ READ: Final = "read"
 WRITE: Final = "write"
 
 
-class Asked(NamedTuple):
+class RequestTarget(NamedTuple):
     """A request's bucket and key, and the node that was asked."""
 
     place: Place
@@ -47,7 +47,7 @@ class Asked(NamedTuple):
 
 
 def predicted_percent(
-    asked: Mapping[Asked, float],
+    asked: Mapping[RequestTarget, float],
     placements: Iterable[Placement],
     mode: ConsistencyMode,
     action: str,
@@ -55,8 +55,8 @@ def predicted_percent(
 ) -> float | None:
     """The percentage of requests that can be answered; None if there are none.
 
-    `asked` counts each request (see `asked_in`); those without a placement are left out. `action`
-    is `READ` or `WRITE`.
+    `asked` counts each request (`count_targets`); those without a placement are left out.
+    `action` is `READ` or `WRITE`.
     """
     primaries = {(placement.bucket, placement.key): placement for placement in placements}
     known = {one: count for one, count in asked.items() if one.place in primaries}
@@ -66,12 +66,12 @@ def predicted_percent(
     answered = sum(
         count
         for one, count in known.items()
-        if is_answered(primaries[one.place], mode, action, one.node, reaches)
+        if can_be_answered(primaries[one.place], mode, action, one.node, reaches)
     )
     return 100 * answered / total
 
 
-def is_answered(
+def can_be_answered(
     placement: Placement, mode: ConsistencyMode, action: str, node: str, reaches: Reaches
 ) -> bool:
     """Whether a request to `node` for an object that lives there can be answered."""
@@ -104,18 +104,18 @@ def _slots(
 # ---- who reaches whom
 
 
-def all_but(cut: Collection[tuple[str, str]]) -> Reaches:
+def reach_except(cut: Collection[tuple[str, str]]) -> Reaches:
     """All nodes reach each other, except for these pairs of coordinator and node."""
     broken = frozenset(cut)
     return lambda coordinator, node: (coordinator, node) not in broken
 
 
-def without(nodes: Collection[str]) -> Reaches:
+def reach_without_nodes(nodes: Collection[str]) -> Reaches:
     """These nodes are dead; all others reach each other."""
     return lambda coordinator, node: coordinator not in nodes and node not in nodes
 
 
-def reached(trial: Trial) -> Reaches:
+def reach_in_trial(trial: Trial) -> Reaches:
     """Who reached whom in a trial whose faults were all in force together."""
     down, cut = set[str](), set[tuple[str, str]]()
     for fault in trial.head.faults:
@@ -124,17 +124,17 @@ def reached(trial: Trial) -> Reaches:
         elif fault.kind == "cut":
             kind = CutKind(trial.head.cut or CutKind.DROP)
             cut |= unanswered(map(Direction.parse, fault.targets), kind)
-    connected, alive = all_but(cut), without(down)
+    connected, alive = reach_except(cut), reach_without_nodes(down)
     return lambda coordinator, node: connected(coordinator, node) and alive(coordinator, node)
 
 
 # ---- what was asked
 
 
-def asked_in(operations: Iterable[Operation], action: str) -> Counter[Asked]:
+def count_targets(operations: Iterable[Operation], action: str) -> Counter[RequestTarget]:
     """Counts the requests that were sent, so that the prediction is for exactly these."""
     return Counter(
-        Asked(operation.place, operation.node)
+        RequestTarget(operation.place, operation.node)
         for operation in operations
         if (operation.action is Action.GET) == (action == READ)
     )

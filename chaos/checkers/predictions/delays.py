@@ -11,7 +11,9 @@ The first factor is its own delay. The second is the chance that no earlier chun
 import math
 
 
-def percent_within(late_ms: float, latency_ms: float, jitter_ms: float, rate_hz: float) -> float:
+def percent_within_delay(
+    late_ms: float, latency_ms: float, jitter_ms: float, rate_hz: float
+) -> float:
     """Percent of chunks that come at most so late."""
     lowest_ms, highest_ms = latency_ms - jitter_ms, latency_ms + jitter_ms
     if late_ms >= highest_ms:
@@ -24,12 +26,12 @@ def percent_within(late_ms: float, latency_ms: float, jitter_ms: float, rate_hz:
     return 100 * own * math.exp(-rate_hz / 1000 * held_up_ms)
 
 
-def median_ms(latency_ms: float, jitter_ms: float, rate_hz: float) -> float:
+def median_delay_ms(latency_ms: float, jitter_ms: float, rate_hz: float) -> float:
     """Half of all chunks come at most so late."""
     low_ms, high_ms = latency_ms - jitter_ms, latency_ms + jitter_ms
     while high_ms - low_ms > 0.1:
         middle_ms = (low_ms + high_ms) / 2
-        if percent_within(middle_ms, latency_ms, jitter_ms, rate_hz) < 50:
+        if percent_within_delay(middle_ms, latency_ms, jitter_ms, rate_hz) < 50:
             low_ms = middle_ms
         else:
             high_ms = middle_ms

@@ -14,7 +14,7 @@ write when the read came by. What this store does otherwise than the model:
 * A read asks the R replicas that have been quickest lately, where the model asks all and takes the
   first R answers. These are the same replicas if links differ by more than they jitter.
 * Who coordinates a write acknowledges to its client, and who was asked may not be who coordinates.
-  Their way adds to the time since the quorum was met: `Writing.answer_s`, `Reading.asking_s`.
+  Their way adds to the time since the quorum was met: `to_client_s` and `from_client_s`.
 
 Not in it: reads that came before and repaired a replica; delays that depend on each other, like
 those of a busy machine, or of a connection on which nothing overtakes what was sent before. Delays
@@ -37,26 +37,26 @@ NO_TIME: Final[Seconds] = np.zeros(1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
-class Writing:
-    """The delays W (`there_s`) and A (`back_s`) of each replica, and from quorum to client."""
+class WriteDelays:
+    """The delays W (`outward_s`) and A (`return_s`) of each replica, and from quorum to client."""
 
-    there_s: Sequence[Seconds]
-    back_s: Sequence[Seconds]
+    outward_s: Sequence[Seconds]
+    return_s: Sequence[Seconds]
     w: int
-    answer_s: Seconds = field(default_factory=lambda: NO_TIME)
+    to_client_s: Seconds = field(default_factory=lambda: NO_TIME)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
-class Reading:
-    """The delays R (`there_s`) and S (`back_s`) of each replica, and from client to coordinator."""
+class ReadDelays:
+    """The delays R (`outward_s`) and S (`return_s`) by replica, and from client to coordinator."""
 
-    there_s: Sequence[Seconds]
-    back_s: Sequence[Seconds]
+    outward_s: Sequence[Seconds]
+    return_s: Sequence[Seconds]
     r: int
-    asking_s: Seconds = field(default_factory=lambda: NO_TIME)
+    from_client_s: Seconds = field(default_factory=lambda: NO_TIME)
 
 
-class Visibility:
+class VisibilityCurve:
     """The chance of a consistent read, by the time since the acknowledgement."""
 
     def __init__(self, visible_after_s: Seconds) -> None:
@@ -72,25 +72,25 @@ class Visibility:
         return int(np.searchsorted(self._visible_after_s, after_s, side="right")) / self.trials
 
 
-def visibility(
-    writing: Writing, reading: Reading, rng: np.random.Generator, *, trials: int = 20_000
-) -> Visibility:
+def simulate_visibility(
+    writing: WriteDelays, reading: ReadDelays, rng: np.random.Generator, *, trials: int = 20_000
+) -> VisibilityCurve:
     """Simulate writes and reads with delays drawn from the samples.
 
     20,000 trials are within 0.4 percentage points.
     """
-    there_s = _drawn(writing.there_s, rng, trials)
-    acknowledged_s = np.sort(there_s + _drawn(writing.back_s, rng, trials), axis=0)
+    there_s = _drawn(writing.outward_s, rng, trials)
+    acknowledged_s = np.sort(there_s + _drawn(writing.return_s, rng, trials), axis=0)
     head_start_s = (
         acknowledged_s[writing.w - 1]
-        + _drawn([writing.answer_s], rng, trials)[0]
-        + _drawn([reading.asking_s], rng, trials)[0]
+        + _drawn([writing.to_client_s], rng, trials)[0]
+        + _drawn([reading.from_client_s], rng, trials)[0]
     )
-    came_s = _drawn(reading.there_s, rng, trials)
-    back_s = came_s + _drawn(reading.back_s, rng, trials)
+    came_s = _drawn(reading.outward_s, rng, trials)
+    back_s = came_s + _drawn(reading.return_s, rng, trials)
     until_s = np.sort(back_s, axis=0)[reading.r - 1]
     visible_s = there_s - head_start_s  # on a replica, after the coordinator of the read has begun
-    return Visibility(_earliest(visible_s - came_s, back_s <= until_s))
+    return VisibilityCurve(_earliest(visible_s - came_s, back_s <= until_s))
 
 
 def _drawn(samples: Sequence[Seconds], rng: np.random.Generator, trials: int) -> Seconds:

@@ -11,7 +11,7 @@ from typing import Final
 STRIDE: Final = 1_000_000
 
 
-class Verb(enum.StrEnum):
+class RedisCommand(enum.StrEnum):
     """What a command does."""
 
     GET = "GET"
@@ -24,5 +24,5 @@ class Verb(enum.StrEnum):
     """It reads a number and assigns the next."""
 
 
-VERBS: Final = frozenset(Verb)
-INCREMENTS: Final = (Verb.INCR, Verb.TAKE)
+COMMANDS: Final = frozenset(RedisCommand)
+INCREMENTS: Final = (RedisCommand.INCR, RedisCommand.TAKE)

@@ -72,7 +72,7 @@ def region_of(node: str) -> str:
     return node.rpartition(".")[0]
 
 
-def in_region(region: str, node_id: str) -> str:
+def name_in_region(region: str, node_id: str) -> str:
     """The lab's name for a node that its own cluster calls `node_id`."""
     return f"{region}.{node_id}" if region else node_id
 
@@ -131,6 +131,17 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.bucket, self.key
 
     @property
+    def short_label(self) -> str:
+        """Such as `write #12 of k7 through n1`; 12 is its index."""
+        noun = {Action.GET: "read", Action.PUT: "write"}.get(self.action, self.action)
+        return f"{noun} #{self.index} of {self.key} through {self.node}"
+
+    @property
+    def label(self) -> str:
+        """The short label, and when it was sent."""
+        return f"{self.short_label} at {self.invoked_s:.3f} s"
+
+    @property
     def is_write(self) -> bool:
         """Whether it may change what is stored."""
         return self.action is not Action.GET
@@ -157,7 +168,7 @@ class KeyList(msgspec.Struct, frozen=True, kw_only=True):
     is_query: bool = False
 
 
-class Copies(msgspec.Struct, frozen=True, kw_only=True):
+class CopyCount(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes that had a key between two instants, each asked for its own disk.
 
     Attributes:
@@ -187,20 +198,20 @@ class TimeBounds(msgspec.Struct, frozen=True, kw_only=True):
     until_s: float
 
 
-class RecordedFault(msgspec.Struct, frozen=True, kw_only=True):
+class RecordedFault(msgspec.Struct, frozen=True, kw_only=True, rename={"description": "said"}):
     """A fault as it happened.
 
     Attributes:
         kind: `cut`, `latency`, `bandwidth`, `torn`, `reset`, `kill`, `pause`, `wipe`, `clock`,
             `full`.
-        said: in words, for a legend: `n1 n2 | n3 n4 n5, refused`.
+        description: in words, for a legend: `n1 n2 | n3 n4 n5, refused`.
         targets: what it hit: nodes `n1`, links `n1>n2`, `c1>n2`, or ways `n1->n2 (requests)`.
         began: when it came about.
         ended: when it was over; None if it lasted to the end.
     """
 
     kind: str
-    said: str
+    description: str
     targets: tuple[str, ...]
     began: TimeBounds
     ended: TimeBounds | None = None
@@ -282,16 +293,16 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     hinted_for: tuple[str, ...] = ()
 
 
-class Probe(msgspec.Struct, frozen=True, kw_only=True):
+class Probe(msgspec.Struct, frozen=True, kw_only=True, rename={"description": "said"}):
     """The result of a test of the lab's own tools.
 
     Attributes:
-        said: what was to be seen, and what was seen.
+        description: what was to be seen, and what was seen.
     """
 
     name: str
     passed: bool
-    said: str
+    description: str
 
 
 class TrialHead(msgspec.Struct, frozen=True, kw_only=True):
@@ -353,7 +364,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
     final: tuple[ReplicaState, ...] = ()
     last_reads: tuple[Operation, ...] = ()
     lists: tuple[KeyList, ...] = ()
-    copies: tuple[Copies, ...] = ()
+    copies: tuple[CopyCount, ...] = ()
 
     @property
     def name(self) -> str:
@@ -418,7 +429,7 @@ def read_run(directory: Path) -> Run:
     return _decoded(directory / "run.json", Run)
 
 
-def load(directory: Path) -> Recording:
+def load_recording(directory: Path) -> Recording:
     """Read a run.
 
     Raises:
@@ -440,7 +451,7 @@ def _trial(own: Path) -> Trial:
         final=tuple(_decoded_lines(own / "final.jsonl", ReplicaState)),
         last_reads=if_recorded("reads.jsonl", Operation),
         lists=if_recorded("lists.jsonl", KeyList),
-        copies=if_recorded("copies.jsonl", Copies),
+        copies=if_recorded("copies.jsonl", CopyCount),
     )
 
 

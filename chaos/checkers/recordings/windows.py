@@ -13,18 +13,18 @@ class Window(NamedTuple):
     until_s: float
 
     @property
-    def said(self) -> str:
+    def description(self) -> str:
         return f"{self.from_s:.1f} to {self.until_s:.1f} s"
 
-    def holds(self, at_s: float) -> bool:
+    def contains(self, at_s: float) -> bool:
         return self.from_s <= at_s < self.until_s
 
-    def of(self, trial: Trial) -> Iterator[Operation]:
+    def select(self, trial: Trial) -> Iterator[Operation]:
         """The operations that were sent in this window, even if they were due earlier."""
         return (op for op in trial.operations if self.from_s <= op.invoked_s < self.until_s)
 
 
-def broken(trial: Trial) -> Window | None:
+def fault_window(trial: Trial) -> Window | None:
     """From the beginning of the first fault to the end of the last."""
     faults = trial.head.faults
     if not faults:
@@ -34,24 +34,24 @@ def broken(trial: Trial) -> Window | None:
     return Window(min(fault.began.until_s for fault in faults), until_s)
 
 
-def noticed(trial: Trial) -> Window | None:
+def detected_window(trial: Trial) -> Window | None:
     """The part of `broken` after all nodes had noticed the fault."""
-    whole, settled_s = broken(trial), trial.head.mark_s("settled")
+    whole, settled_s = fault_window(trial), trial.head.mark_s("settled")
     return None if whole is None or settled_s is None else Window(settled_s, whole.until_s)
 
 
-def unnoticed(trial: Trial) -> Window | None:
+def undetected_window(trial: Trial) -> Window | None:
     """The part of `broken` before all nodes had noticed the fault."""
-    whole, known = broken(trial), noticed(trial)
+    whole, known = fault_window(trial), detected_window(trial)
     return None if whole is None or known is None else Window(whole.from_s, known.from_s)
 
 
-def quiet(trial: Trial) -> Window:
+def fault_free_window(trial: Trial) -> Window:
     """Before the first fault; all of a trial without any."""
     begun_s = (fault.began.from_s for fault in trial.head.faults)
     return Window(0.0, min(begun_s, default=trial.head.duration_s))
 
 
-def sent_in(trial: Trial, window: Window | None) -> list[Operation]:
+def requests_in(trial: Trial, window: Window | None) -> list[Operation]:
     """The operations that were sent in a window; none if the trial has no such window."""
-    return list(window.of(trial)) if window else []
+    return list(window.select(trial)) if window else []

@@ -21,13 +21,13 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.linearizability.history_check import STEPS_MAX, Unknown
+from chaos.checkers.linearizability.history_check import STEPS_MAX, SearchGivenUp
 from chaos.checkers.linearizability.order_search import Move, OrderSearch
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.commands import INCREMENTS, STRIDE, VERBS, Verb
+from chaos.checkers.recordings.commands import COMMANDS, INCREMENTS, STRIDE, RedisCommand
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.support.messages import at
-from chaos.checkers.support.objects import Place, by_object
+from chaos.checkers.support.messages import key_path
+from chaos.checkers.support.objects import Place, group_by_key
 
 RULE: Final = Rule("the Redis commands on each key are linearizable", "key", is_safety=True)
 
@@ -35,26 +35,28 @@ _NOTHING: Final = 0
 _NO_NUMBER: Final = -1
 
 
-class Unexplained(NamedTuple):
+class UnexplainedReply(NamedTuple):
     """The first reply that no order explains, and the number after the longest order before it."""
 
     operation: Operation
-    held: int
+    value_before: int
 
     @property
     def description(self) -> str:
         one = self.operation
         return (
-            f"{one.note} of {at(one.place)} through {one.node} at {one.invoked_s:.3f} s answered"
-            f" {' '.join(one.shown or ('nothing',))}, but the commands before it leave"
-            f" {self.held or 'nothing'}"
+            f"{one.note} of {key_path(one.place)} through {one.node} at {one.invoked_s:.3f} s"
+            f" answered {' '.join(one.shown or ('nothing',))}, but the commands before it leave"
+            f" {self.value_before or 'nothing'}"
         )
 
 
 def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
     """Search an order for each key of these modes; by default, of the linearizable ones."""
-    keys = histories(trial, modes or [mode.name for mode in trial.head.modes if mode.linearizable])
-    results = {place: search(own) for place, own in keys.items()}
+    keys = commands_by_key(
+        trial, modes or [mode.name for mode in trial.head.modes if mode.linearizable]
+    )
+    results = {place: search_order(own) for place, own in keys.items()}
     sent = [one for own in keys.values() for one in own]
     numbers = {
         "answers": sum(one.is_answered for one in sent),
@@ -63,37 +65,39 @@ def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
     breaches = [
         Breach(one.description, place=place, at_s=one.operation.invoked_s)
         for place, one in results.items()
-        if isinstance(one, Unexplained)
+        if isinstance(one, UnexplainedReply)
     ]
-    given_up = [place for place, one in results.items() if isinstance(one, Unknown)]
-    unknown = [f"the search for {at(place)} was given up" for place in given_up]
+    given_up = [place for place, one in results.items() if isinstance(one, SearchGivenUp)]
+    unknown = [f"the search for {key_path(place)} was given up" for place in given_up]
     return RULE.judge(trial, len(keys), numbers, breaches=breaches, unknown=unknown)
 
 
-def histories(trial: Trial, modes: Sequence[str]) -> dict[Place, list[Operation]]:
+def commands_by_key(trial: Trial, modes: Sequence[str]) -> dict[Place, list[Operation]]:
     """The commands on each key of these modes, followed by its last reads."""
-    keys = by_object(one for one in trial.operations if one.mode in modes and one.note in VERBS)
+    keys = group_by_key(
+        one for one in trial.operations if one.mode in modes and one.note in COMMANDS
+    )
     for read in trial.last_reads:
         if read.place in keys:
-            keys[read.place].append(replace(read, note=Verb.GET))
+            keys[read.place].append(replace(read, note=RedisCommand.GET))
     return keys
 
 
-def search(history: Sequence[Operation]) -> Unexplained | Unknown | None:
+def search_order(history: Sequence[Operation]) -> UnexplainedReply | SearchGivenUp | None:
     """None if the commands on one key, which is missing at first, have an order."""
     result = _search(history, STEPS_MAX, looks_ahead=True)
-    if isinstance(result, Unexplained):  # looking ahead stops before the reply that is wrong
+    if isinstance(result, UnexplainedReply):  # looking ahead stops before the reply that is wrong
         clearer = _search(history, STEPS_MAX // 10, looks_ahead=False)
-        return clearer if isinstance(clearer, Unexplained) else result
+        return clearer if isinstance(clearer, UnexplainedReply) else result
     return result
 
 
 def _search(
     history: Sequence[Operation], steps_max: int, *, looks_ahead: bool
-) -> Unexplained | Unknown | None:
+) -> UnexplainedReply | SearchGivenUp | None:
     model = _CommandSearch(history, looks_ahead=looks_ahead)
     if (found := model.run(steps_max)) is None:
-        return Unknown(steps=steps_max)
+        return SearchGivenUp(steps=steps_max)
     return None if found.complete else model.furthest
 
 
@@ -108,17 +112,17 @@ class _CommandSearch(OrderSearch[Operation, int]):
         answered = [one for one in history if one.is_answered]
         unknown = [one for one in history if one.outcome is Outcome.INFO and one.is_write]
         super().__init__(answered + unknown, _NOTHING, _span)
-        is_deleted = any(one.note == Verb.GETDEL for one in history)
+        is_deleted = any(one.note == RedisCommand.GETDEL for one in history)
         self._finders = _finders(answered, is_deleted=is_deleted) if looks_ahead else {}
         self._answered_count = len(answered)
-        self.furthest: Unexplained | None = None
+        self.furthest: UnexplainedReply | None = None
 
     def moves(self, state: int, ready: list[int]) -> Iterator[Move[int]]:
         options = {call: self.calls[call] for call in ready if call < self._answered_count}
         unknown = {call: self.calls[call] for call in ready if call >= self._answered_count}
         due = min(options.values(), key=attrgetter("returned_s"))
         if self.furthest is None or due.returned_s > self.furthest.operation.returned_s:
-            self.furthest = Unexplained(due, state)
+            self.furthest = UnexplainedReply(due, state)
         self.steps += len(options) - 1
         # The lowest numbers that are still to be found, of those that follow from this assignment.
         finders = self._finders.get(state // STRIDE, ())
@@ -162,17 +166,17 @@ def _effect(one: Operation, held: int) -> tuple[int, int]:
     shown = int(text) if text.isdecimal() else _NO_NUMBER if text else _NOTHING
     if one.note in INCREMENTS:
         return shown - 1, shown
-    if one.note == Verb.GET or (one.note == Verb.SET_NX and shown):
+    if one.note == RedisCommand.GET or (one.note == RedisCommand.SET_NX and shown):
         return shown, shown
-    return held if one.note == Verb.SET else shown, _assigned(one)
+    return held if one.note == RedisCommand.SET else shown, _assigned(one)
 
 
 def _assigned(one: Operation) -> int:
-    return _NOTHING if one.note == Verb.GETDEL else int(one.written or "")
+    return _NOTHING if one.note == RedisCommand.GETDEL else int(one.written or "")
 
 
 def _bridge(held: int, wanted: int, unknown: dict[int, Operation]) -> list[int] | None:
-    """The fewest commands of unknown outcome that change the key from `held` to `wanted`.
+    """The fewest commands of unknown outcome that change the key from `value_before` to `wanted`.
 
     Returns None if no such commands exist.
     """
@@ -185,7 +189,7 @@ def _bridge(held: int, wanted: int, unknown: dict[int, Operation]) -> list[int] 
         if base not in writers:
             return None
         calls = [writers[base]]
-        if held != _NOTHING and unknown[writers[base]].note == Verb.SET_NX:
+        if held != _NOTHING and unknown[writers[base]].note == RedisCommand.SET_NX:
             if _NOTHING not in writers:
                 return None
             calls.insert(0, writers[_NOTHING])

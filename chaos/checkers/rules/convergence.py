@@ -9,19 +9,26 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, ReplicaState, Trial
-from chaos.checkers.support.messages import at, counted
-from chaos.checkers.support.objects import Ending, Place, ending, placements, states_by_place
+from chaos.checkers.support.messages import key_path
+from chaos.checkers.support.objects import (
+    FinalState,
+    Place,
+    final_state_of,
+    placements_by_key,
+    states_by_key,
+)
+from dynamo.core.reports.wording import pluralize
 
 RULE: Final = Rule("replicas converge once the load has stopped", "key")
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare the replicas of every key, and the time that it took with its limit."""
-    placed, states = placements(trial), states_by_place(trial)
+    placed, states = placements_by_key(trial), states_by_key(trial)
     n = max((mode.n for mode in trial.head.modes), default=1)
     asked = {operation.place for operation in trial.operations}
     endings = {
-        place: ending(place, states.get(place, ()), placed.get(place), n)
+        place: final_state_of(place, states.get(place, ()), placed.get(place), n)
         for place in sorted(asked | placed.keys() | states.keys())
     }
     breaches = [*_too_late(trial)]
@@ -35,14 +42,14 @@ def check(trial: Trial) -> RuleOutcome:
     return RULE.judge(trial, len(endings), numbers, breaches=breaches, unknown=unknown)
 
 
-def _unknown(trial: Trial, endings: Iterable[Ending]) -> Iterator[str]:
+def _unknown(trial: Trial, endings: Iterable[FinalState]) -> Iterator[str]:
     if not trial.final:
         yield "no node reported what it held in the end"
     else:
-        yield from (end.missing for end in endings if end.missing)
+        yield from (end.why_incomplete for end in endings if end.why_incomplete)
     if reads := _reads_meanwhile(trial):
         yield (
-            f"{counted(len(reads), 'read')} while replicas were to converge by themselves, the"
+            f"{pluralize(len(reads), 'read')} while replicas were to converge by themselves, the"
             f" first by {reads[0].client} at {reads[0].invoked_s:.3f} s: read repair may have"
             " helped"
         )
@@ -54,21 +61,21 @@ def _too_late(trial: Trial) -> Iterator[Breach]:
         yield Breach("the lab did not find all replicas equal in time", kind="late")
 
 
-def _apart(place: Place, end: Ending, states: Sequence[ReplicaState]) -> Iterator[Breach]:
+def _apart(place: Place, end: FinalState, states: Sequence[ReplicaState]) -> Iterator[Breach]:
     if not end.is_equal:
         primaries = [state for state in states if state.primary]
         digests = [state.digest for state in primaries]
         odd = min(primaries, key=lambda s: (digests.count(s.digest), bool(s.digest)), default=None)
         node = odd.node if odd else ""
-        said = f"{at(place)} differs between {node} and its other primaries"
-        yield Breach(said, (), place, node, kind="differs")
+        text = f"{key_path(place)} differs between {node} and its other primaries"
+        yield Breach(text, (), place, node, kind="differs")
     for state in states:
         if state.hinted_for:
-            said = f"{state.node} keeps a hint of {at(place)} for {state.hinted_for[0]}"
-            yield Breach(said, (), place, state.node, kind="hint")
+            text = f"{state.node} keeps a hint of {key_path(place)} for {state.hinted_for[0]}"
+            yield Breach(text, (), place, state.node, kind="hint")
         if not state.primary and state.digest is not None:
-            said = f"{state.node} is no primary of {at(place)} and holds it"
-            yield Breach(said, (), place, state.node, kind="stray")
+            text = f"{state.node} is no primary of {key_path(place)} and holds it"
+            yield Breach(text, (), place, state.node, kind="stray")
 
 
 def _reads_meanwhile(trial: Trial) -> list[Operation]:

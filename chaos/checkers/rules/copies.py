@@ -1,4 +1,4 @@
-"""Rules on how many nodes have a key, from counts of keys that are written once (`Copies`).
+"""Rules on how many nodes have a key, from counts of keys that are written once (`CopyCount`).
 
 A node that does not answer, or has lost a disk, counts as having the key, so doubt accuses nobody.
 """
@@ -6,9 +6,9 @@ A node that does not answer, or has lost a disk, counts as having the key, so do
 from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.recording import Copies, Trial
-from chaos.checkers.support.messages import at, listed, told
-from chaos.checkers.support.missed_writes import acknowledged
+from chaos.checkers.recordings.recording import CopyCount, Trial
+from chaos.checkers.support.messages import join_words, key_path
+from chaos.checkers.support.missed_writes import acknowledged_writes
 
 ON_W_NODES: Final = Rule("an acknowledged write is on W nodes", "sampled write", is_safety=True)
 KEPT_IN_MOVE: Final = Rule(
@@ -16,13 +16,13 @@ KEPT_IN_MOVE: Final = Rule(
 )
 
 
-def on_w_nodes(trial: Trial) -> RuleOutcome:
+def check_w_copies(trial: Trial) -> RuleOutcome:
     """Compare the first count of each key with the W of its write. Hints count."""
     modes = {mode.name: mode for mode in trial.head.modes}
-    writes = {write.place: write for write in acknowledged(trial.operations)}
+    writes = {write.place: write for write in acknowledged_writes(trial.operations)}
     first = {one.place: one for one in reversed(trial.copies)}
     breaches = [
-        Breach(f"{told(write)} was acknowledged with W={w}, but {_found(one)}", (write.index,))
+        Breach(f"{write.label} was acknowledged with W={w}, but {_found(one)}", (write.index,))
         for one in sorted(first.values(), key=lambda one: one.from_s)
         for write in [writes[one.place]]
         if _most(one, trial) < (w := modes[write.mode].w)
@@ -30,7 +30,7 @@ def on_w_nodes(trial: Trial) -> RuleOutcome:
     return ON_W_NODES.judge(trial, len(first), breaches=breaches)
 
 
-def kept_in_move(trial: Trial) -> RuleOutcome:
+def check_copies_in_move(trial: Trial) -> RuleOutcome:
     """Compare the counts since the members were changed with the last one before."""
     ordered_s = trial.head.mark_s("ordered") or 0.0
     before = {one.place: one for one in trial.copies if one.until_s < ordered_s}
@@ -38,13 +38,15 @@ def kept_in_move(trial: Trial) -> RuleOutcome:
     breaches: dict[tuple[str, str], Breach] = {}
     for one in later:
         if _most(one, trial) < len(holders := before[one.place].holders):
-            said = f"{at(one.place)} was on {listed(holders)} before the move, but {_found(one)}"
-            breaches.setdefault(one.place, Breach(said, place=one.place, at_s=one.from_s))
+            text = f"{key_path(one.place)} was on {join_words(holders)} before the move"
+            breaches.setdefault(
+                one.place, Breach(f"{text}, but {_found(one)}", place=one.place, at_s=one.from_s)
+            )
     keys = len({one.place for one in later})
     return KEPT_IN_MOVE.judge(trial, keys, {"counts": len(later)}, breaches=breaches.values())
 
 
-def _most(copies: Copies, trial: Trial) -> int:
+def _most(copies: CopyCount, trial: Trial) -> int:
     wiped = (
         node
         for fault in trial.head.faults
@@ -54,8 +56,8 @@ def _most(copies: Copies, trial: Trial) -> int:
     return len({*copies.holders, *copies.hinted, *copies.silent, *wiped})
 
 
-def _found(copies: Copies) -> str:
+def _found(copies: CopyCount) -> str:
     nodes = sorted({*copies.holders, *copies.hinted})
-    who = f"only {listed(nodes)}" if nodes else "no node"
-    silent = f" ({listed(copies.silent)} did not answer)" if copies.silent else ""
+    who = f"only {join_words(nodes)}" if nodes else "no node"
+    silent = f" ({join_words(copies.silent)} did not answer)" if copies.silent else ""
     return f"at {copies.from_s:.1f} s {who} had it{silent}"

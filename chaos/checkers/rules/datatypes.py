@@ -10,7 +10,7 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.support.messages import at, told
+from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import describe_unread, effective_writes
 
 RULE: Final = Rule(
@@ -40,7 +40,7 @@ def _of_counter(read: Operation, updates: Sequence[Operation]) -> Iterator[Breac
     acknowledged = sum(update.outcome is Outcome.OK for update in updates)
     if not acknowledged <= shown <= len(updates):
         yield Breach(
-            f"{at(read.place)} is {shown} at {read.node}, after {acknowledged} acknowledged"
+            f"{key_path(read.place)} is {shown} at {read.node}, after {acknowledged} acknowledged"
             f" and {len(updates) - acknowledged} unknown increments",
             read=read,
         )
@@ -50,8 +50,8 @@ def _of_set(read: Operation, updates: Sequence[Operation]) -> Iterator[Breach]:
     shown = set(read.shown or ())
     for update in updates:
         if update.outcome is Outcome.OK and update.written not in shown:
-            said = f"{at(read.place)} at {read.node} lacks {told(update)}"
-            yield Breach(said, (update.index,), read=read)
+            text = f"{key_path(read.place)} at {read.node} lacks {update.label}"
+            yield Breach(text, (update.index,), read=read)
     for member in sorted(shown - {update.written for update in updates}):
-        said = f"{at(read.place)} at {read.node} has {member!r}, which was never added"
-        yield Breach(said, read=read)
+        text = f"{key_path(read.place)} at {read.node} has {member!r}, which was never added"
+        yield Breach(text, read=read)

@@ -10,7 +10,6 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.support.messages import told
 from chaos.checkers.support.objects import Place
 
 RULE: Final = Rule("a refused write is never seen", "refused write", is_safety=True)
@@ -44,8 +43,8 @@ def _failed(trial: Trial) -> Mapping[tuple[Place, str | None], Operation]:
 def _acked(trial: Trial) -> Iterator[Breach]:
     for operation in trial.operations:
         if operation.is_write and operation.outcome is Outcome.FAIL and operation.acks:
-            said = f"{told(operation)} was refused, though {operation.acks} replicas stored it"
-            yield Breach(said, (operation.index,))
+            text = f"{operation.label} was refused, though {operation.acks} replicas stored it"
+            yield Breach(text, (operation.index,))
 
 
 def _shown(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) -> Iterator[Breach]:
@@ -55,10 +54,10 @@ def _shown(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) -
             texts.append(None)
         for text in texts:
             if write := failed.get((operation.place, text)):
-                said = f"{told(write)} was refused, and {told(operation)} showed it"
+                words = f"{write.label} was refused, and {operation.label} showed it"
                 is_last = operation in trial.last_reads  # these are numbered apart
                 evidence = (write.index,) if is_last else (write.index, operation.index)
-                yield Breach(said, evidence, read=operation if is_last else None)
+                yield Breach(words, evidence, read=operation if is_last else None)
 
 
 def _held(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) -> Iterator[Breach]:
@@ -70,5 +69,5 @@ def _held(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) ->
                 nodes[write.index].append(state.node)
     for write in failed.values():
         if held_by := nodes.get(write.index):
-            said = f"{told(write)} was refused, and it is on {', '.join(held_by)}"
-            yield Breach(said, (write.index,), node=held_by[0])
+            text = f"{write.label} was refused, and it is on {', '.join(held_by)}"
+            yield Breach(text, (write.index,), node=held_by[0])

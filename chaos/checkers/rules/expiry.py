@@ -10,9 +10,9 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings import expiry
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.support.messages import at, told
-from chaos.checkers.support.objects import Place, by_object, describe_unread
-from chaos.checkers.support.spans import before_loss
+from chaos.checkers.support.messages import key_path
+from chaos.checkers.support.objects import Place, describe_unread, group_by_key
+from chaos.checkers.support.spans import before_disk_loss
 
 ON_TIME: Final = Rule(
     "a value lives as long as its TTL says, through every node", "request", is_safety=True
@@ -23,12 +23,12 @@ LONGEST: Final = Rule("of concurrent TTLs the longest counts", "counter", is_saf
 _LEASE_S_MIN: Final = expiry.LEASE_S - 0.02  # nodes round to milliseconds; no clock is wrong
 
 
-def on_time(trial: Trial) -> RuleOutcome:
+def check_ttls(trial: Trial) -> RuleOutcome:
     """Whether reads and touches before the expiry found a value, and reads after it none.
 
     A touch that was refused must not prolong a value, so a read comes after its first expiry.
     """
-    answered = [op for op in before_loss(trial, trial.operations) if op.outcome is Outcome.OK]
+    answered = [op for op in before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK]
     alive_s: dict[Place, float] = {}
     early = []
     for op in answered:
@@ -41,21 +41,23 @@ def on_time(trial: Trial) -> RuleOutcome:
     wrong = [op for op in early if op.status == 404] + [op for op in late if op.shown]
     touches = sum(op.note == expiry.TOUCH for op in early)
     numbers = {"before_the_expiry": len(early), "touches": touches, "afterwards": len(late)}
-    breaches = [Breach(f"{told(op)}, {op.note}, got {op.status}", (op.index,)) for op in wrong]
+    breaches = [Breach(f"{op.label}, {op.note}, got {op.status}", (op.index,)) for op in wrong]
     return ON_TIME.judge(trial, len(early) + len(late), numbers, breaches=breaches)
 
 
-def longest_counts(trial: Trial) -> RuleOutcome:
+def check_longest_ttl(trial: Trial) -> RuleOutcome:
     """A short TTL that has not seen a long one ends nothing that the long one has seen."""
-    done = [op for op in before_loss(trial, trial.operations) if op.outcome is Outcome.OK]
+    done = [op for op in before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK]
     unseen = {op.place for op in done if op.note == expiry.SHORT and _sum(op) < expiry.LONG_ADDS}
     extended = {op.place: op for op in done if op.note == expiry.LONG and op.place in unseen}
     reads = [op for op in trial.last_reads if op.place in extended and op.outcome is Outcome.OK]
     breaches = []
     for read in reads:
         if _sum(read) < _sum(long := extended[read.place]):
-            said = f"{at(read.place)} is {_sum(read)} at {read.node}, though {told(long)} made it"
-            breaches.append(Breach(f"{said} {_sum(long)} {expiry.LONG}", (long.index,), read=read))
+            text = f"{key_path(read.place)} is {_sum(read)} at {read.node}, though {long.label}"
+            breaches.append(
+                Breach(f"{text} made it {_sum(long)} {expiry.LONG}", (long.index,), read=read)
+            )
     unknown = describe_unread(trial, extended)
     return LONGEST.judge(trial, len(extended), breaches=breaches, unknown=unknown)
 
@@ -64,14 +66,14 @@ def _sum(operation: Operation) -> int:
     return sum(map(int, operation.shown or ()))
 
 
-def one_holder(trial: Trial) -> RuleOutcome:
+def check_leases(trial: Trial) -> RuleOutcome:
     """The winners of a key must fit one after the other into the time that their requests took."""
     won = [
         op
-        for op in before_loss(trial, trial.operations)
+        for op in before_disk_loss(trial, trial.operations)
         if op.workload == "leases" and op.outcome is Outcome.OK
     ]
-    crowds = [breach for winners in by_object(won).values() for breach in _crowds(winners)]
+    crowds = [breach for winners in group_by_key(won).values() for breach in _crowds(winners)]
     crowds.sort(key=lambda breach: len(breach.operations))
     return ONE_HOLDER.judge(trial, len(won), {"lease_s": expiry.LEASE_S}, breaches=crowds)
 
@@ -84,9 +86,9 @@ def _crowds(winners: Sequence[Operation]) -> Iterator[Breach]:
         for before, last in enumerate(later):
             if (took_s := last.returned_s - first.invoked_s) < before * _LEASE_S_MIN:
                 crowd = later[: before + 1]
-                said = (
-                    f"{at(first.place)} was leased {len(crowd)} times for {expiry.LEASE_S:g} s,"
-                    f" within {took_s:.3f} s from {told(first)}"
+                text = (
+                    f"{key_path(first.place)} was leased {len(crowd)} times for {expiry.LEASE_S:g}"
+                    f" s, within {took_s:.3f} s from {first.label}"
                 )
-                yield Breach(said, tuple(op.index for op in crowd))
+                yield Breach(text, tuple(op.index for op in crowd))
                 break

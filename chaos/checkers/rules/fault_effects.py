@@ -27,8 +27,13 @@ from chaos.checkers.recordings.recording import (
     region_of,
 )
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.processes import Life, grown, is_another, lives
-from chaos.checkers.support.spans import core, extent, merged
+from chaos.checkers.support.processes import (
+    ProcessSamples,
+    counter_growth,
+    is_other_process,
+    samples_by_process,
+)
+from chaos.checkers.support.spans import inner_span, merge_windows, outer_span
 
 FELT: Final = Rule("every fault had an effect", "fault")
 PROVED: Final = Rule("the lab's faults passed their self-test", "probe")
@@ -70,10 +75,10 @@ class _Scene:
         self.trial = trial
         self._operations = sorted(trial.operations, key=lambda operation: operation.invoked_s)
         self._invoked_s = [operation.invoked_s for operation in self._operations]
-        spans = [extent(fault, trial.head.duration_s) for fault in trial.head.faults]
-        self._broken = merged(span for span in spans if not self.is_all(span))
+        spans = [outer_span(fault, trial.head.duration_s) for fault in trial.head.faults]
+        self._broken = merge_windows(span for span in spans if not self.is_all(span))
         self.calm = [o for o in self._operations if self.is_calm(o.invoked_s, o.returned_s)]
-        self.lives: Sequence[Life] = lives(trial.samples)
+        self.lives: Sequence[ProcessSamples] = samples_by_process(trial.samples)
 
     def is_calm(self, from_s: float, until_s: float) -> bool:
         """Whether no fault was in force in that time, or shortly before."""
@@ -145,23 +150,23 @@ def check(trial: Trial) -> RuleOutcome:
     scene = _Scene(trial)
     felt, unfelt = dict[str, float | None](), []
     for fault in trial.head.faults:
-        span = extent(fault, trial.head.duration_s)
+        span = outer_span(fault, trial.head.duration_s)
         window = _Window(scene=scene, fault=fault, span=span)
         signs = (sign(window) for sign in _SIGNS.get(fault.kind, ()))
         if sign := next(filter(None, signs), None):
             felt |= sign if len(felt) < _SIGNS_TOLD else {}
         else:
             when = f"{fault.kind}, {span.from_s:.1f} to {span.until_s:.1f} s"
-            unfelt.append(f"no sign of {fault.said!r} ({when}) in any figure or request")
+            unfelt.append(f"no sign of {fault.description!r} ({when}) in any figure or request")
     if trial.head.store is StoreKind.CLUSTER:  # other stores do not use every link
         unfelt += _silent_links(trial)
     return FELT.judge(trial, len(trial.head.faults), felt, unknown=unfelt)
 
 
-def probes_passed(trial: Trial) -> RuleOutcome:
+def check_probes(trial: Trial) -> RuleOutcome:
     """Check the results of the lab's probes of its own tools."""
     probes = trial.head.probes
-    failed = [f"the probe of {p.name} failed: {p.said}" for p in probes if not p.passed]
+    failed = [f"the probe of {p.name} failed: {p.description}" for p in probes if not p.passed]
     if not probes and any(fault.kind in _OF_THE_NETWORK for fault in trial.head.faults):
         failed.append("the network was broken without a probe of the tools")
     names = ", ".join(probe.name for probe in probes)
@@ -214,7 +219,7 @@ def _rose(scene: _Scene, span: Window, names: Sequence[str], sign: str) -> Numbe
     """A sign if the counters rose faster than in calm times; `sign` names what they count."""
     rise, seconds, calm_rise, calm_seconds = 0.0, 0.0, 0.0, 0.0
     for life in scene.lives:
-        for from_s, until_s, growth in grown(life, names):
+        for from_s, until_s, growth in counter_growth(life, names):
             if until_s >= span.from_s and from_s <= span.until_s + LAG_S:
                 rise += growth
                 seconds += until_s - from_s
@@ -288,14 +293,14 @@ def _started_anew(window: _Window) -> Numbers:
         seen = [(s.at_s, s.nodes[node]) for s in samples if node in s.nodes]
         before = [figures for at_s, figures in seen if at_s <= window.span.from_s]
         after = [figures for at_s, figures in seen if at_s > window.span.from_s]
-        if before and any(is_another(before[-1], figures) for figures in after):
+        if before and any(is_other_process(before[-1], figures) for figures in after):
             return {f"restarts_of_{node}": 1}
     return {}
 
 
 def _kept_waiting(window: _Window) -> Numbers:
     """The node answered none of the requests of the first half of its pause before that ended."""
-    from_s, until_s = core(window.fault, window.span.until_s)
+    from_s, until_s = inner_span(window.fault, window.span.until_s)
     early = window.scene.asked(Window(from_s, (from_s + until_s) / 2))
     waits = [one.returned_s >= until_s for one in early if one.node in window.nodes]
     return {"requests_that_waited": len(waits)} if waits and all(waits) else {}

@@ -5,9 +5,9 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.support.arrivals import unlike_plan
-from chaos.checkers.support.messages import counted
-from chaos.checkers.support.processes import lives
+from chaos.checkers.support.arrivals import describe_load_deviation
+from chaos.checkers.support.processes import samples_by_process
+from dynamo.core.reports.wording import pluralize
 
 RULE: Final = Rule("nothing crashed", "sample", is_safety=True, needs_cases=True)
 
@@ -16,32 +16,39 @@ _FAILURES: Final = "task_failures_total"
 
 def check(trial: Trial) -> RuleOutcome:
     """Look for crashes in logs and for failed jobs in the figures."""
-    looks = sum(_FAILURES in figures for life in lives(trial.samples) for figures in life.figures)
-    excuse = starved(trial)
+    looks = sum(
+        _FAILURES in figures
+        for life in samples_by_process(trial.samples)
+        for figures in life.figures
+    )
+    excuse = describe_overload(trial)
     breaches = [] if excuse else [*_crashes(trial), *_not_serving(trial)]
     numbers = {"nodes": len(trial.head.nodes)}
     return RULE.judge(trial, looks, numbers, breaches=breaches, unknown=excuse)
 
 
-def starved(trial: Trial) -> str:
+def describe_overload(trial: Trial) -> str:
     """Why a node that never served again is no proof of a bug: nothing crashed, and the lab itself
     could not keep to its plan. "" if there is no such node, or no such excuse.
     """
-    nodes, busy = "; ".join(one.description for one in _not_serving(trial)), unlike_plan(trial)
+    nodes, busy = (
+        "; ".join(one.description for one in _not_serving(trial)),
+        describe_load_deviation(trial),
+    )
     return f"{nodes}; {busy}" if nodes and busy and not any(_crashes(trial)) else ""
 
 
 def _not_serving(trial: Trial) -> list[Breach]:
     states = trial.samples[-1].states if trial.samples else {}
     starting = (node for node, state in states.items() if state == "starting")
-    said = "was running, but did not serve in time after its start"
-    return [Breach(f"{node} {said}", node=node) for node in starting]
+    text = "was running, but did not serve in time after its start"
+    return [Breach(f"{node} {text}", node=node) for node in starting]
 
 
 def _crashes(trial: Trial) -> Iterator[Breach]:
     for problem in trial.head.problems:
         yield Breach(problem)
-    for life in lives(trial.samples):
+    for life in samples_by_process(trial.samples):
         failures = max(figures.get(_FAILURES, 0.0) for figures in life.figures)
         if failures:
-            yield Breach(f"{counted(int(failures), 'job')} of {life.node} failed", node=life.node)
+            yield Breach(f"{pluralize(int(failures), 'job')} of {life.node} failed", node=life.node)

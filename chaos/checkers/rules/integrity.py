@@ -11,7 +11,7 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.recordings.values import named
-from chaos.checkers.support.messages import at, told
+from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import Place
 
 RULE: Final = Rule("every value that is read was written to its key", "value", is_safety=True)
@@ -77,7 +77,7 @@ def _shown(trial: Trial, written: _Written) -> Iterator[Breach]:
 
 
 def _breach(operation: Operation, fault: _Flaw, writer: tuple[int, ...] = ()) -> Breach:
-    return Breach(f"{told(operation)} showed {fault[1]}", (*writer, operation.index), kind=fault[0])
+    return Breach(f"{operation.label} showed {fault[1]}", (*writer, operation.index), kind=fault[0])
 
 
 def _writer(trial: Trial, place: Place, text: str) -> tuple[int, ...]:
@@ -94,4 +94,6 @@ def _held(trial: Trial, written: _Written) -> Iterator[Breach]:
             if not value.deleted and (fault := written.fault_of(place, value.text, float("inf"))):
                 found[place, fault].append(state.node)
     for (place, (kind, seen)), nodes in found.items():
-        yield Breach(f"{at(place)} on {', '.join(nodes)} is {seen}", (), place, nodes[0], kind=kind)
+        yield Breach(
+            f"{key_path(place)} on {', '.join(nodes)} is {seen}", (), place, nodes[0], kind=kind
+        )

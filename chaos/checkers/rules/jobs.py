@@ -16,7 +16,7 @@ RULE: Final = Rule(
 )
 
 
-def count(trial: Trial) -> JobCounts | None:
+def count_jobs(trial: Trial) -> JobCounts | None:
     """None if the trial has no queue."""
     if not (own := [one for one in trial.operations if one.workload == QUEUE]):
         return None

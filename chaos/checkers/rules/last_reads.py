@@ -5,8 +5,15 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.support.messages import at, counted
-from chaos.checkers.support.objects import Ending, by_object, ending, placements, states_by_place
+from chaos.checkers.support.messages import key_path
+from chaos.checkers.support.objects import (
+    FinalState,
+    final_state_of,
+    group_by_key,
+    placements_by_key,
+    states_by_key,
+)
+from dynamo.core.reports.wording import pluralize
 
 RULE: Final = Rule(
     "in the end every node answers with what the replicas hold", "read", is_safety=True
@@ -15,10 +22,10 @@ RULE: Final = Rule(
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare the last reads with the dumped replicas, for keys whose replicas are equal."""
-    states, modes = states_by_place(trial), {mode.name: mode for mode in trial.head.modes}
+    states, modes = states_by_key(trial), {mode.name: mode for mode in trial.head.modes}
     endings = {
-        place: ending(place, states.get(place, ()), placement, len(placement.primaries))
-        for place, placement in placements(trial).items()
+        place: final_state_of(place, states.get(place, ()), placement, len(placement.primaries))
+        for place, placement in placements_by_key(trial).items()
     }
     settled = [one for one in trial.last_reads if endings[one.place].is_settled]
     judged = [one for one in settled if one.outcome is Outcome.OK]
@@ -26,20 +33,22 @@ def check(trial: Trial) -> RuleOutcome:
     silent = [one for one in settled if (one.place, one.node) not in answered]
     breaches = [
         Breach(
-            f"{at(one.place)} read through {one.node} showed"
-            f" {counted(len(one.shown or ()), 'value')}, but the replicas hold"
+            f"{key_path(one.place)} read through {one.node} showed"
+            f" {pluralize(len(one.shown or ()), 'value')}, but the replicas hold"
             f" {len(endings[one.place].texts)}",
             read=one,
         )
         for one in judged
         if not _is_right(one, endings[one.place], modes[one.mode].conflicts)
     ]
-    numbers = {"keys": len(by_object(judged)), "nodes": len({one.node for one in judged})}
-    unknown = [f"{at(one.place)} was not answered by {one.node}: {one.error}" for one in silent]
+    numbers = {"keys": len(group_by_key(judged)), "nodes": len({one.node for one in judged})}
+    unknown = [
+        f"{key_path(one.place)} was not answered by {one.node}: {one.error}" for one in silent
+    ]
     return RULE.judge(trial, len(judged), numbers, breaches=breaches, unknown=unknown)
 
 
-def _is_right(read: Operation, end: Ending, conflicts: Conflicts) -> bool:
+def _is_right(read: Operation, end: FinalState, conflicts: Conflicts) -> bool:
     shown = set(read.shown or ())
     if conflicts is Conflicts.SIBLINGS:
         return shown == set(end.texts)

@@ -12,13 +12,13 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, Outcome, Trial
-from chaos.checkers.support.messages import at, told
+from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import (
-    ObjectHistory,
+    KeyRecord,
     Place,
-    histories,
-    states_by_place,
-    undumped,
+    describe_undumped,
+    key_histories,
+    states_by_key,
 )
 
 RULE: Final = Rule("last write wins keeps one value, the latest", "key", is_safety=True)
@@ -30,87 +30,95 @@ class LostUpdates:
 
     Attributes:
         by_mode: acknowledged and lost, by the name of the mode.
-        by_place: indexes of the lost ones, for each key that lost any.
+        lost_by_key: indexes of the lost ones, for each key that lost any.
     """
 
     acked: int
     lost: int
     by_mode: Mapping[str, tuple[int, int]]
-    by_place: Mapping[Place, tuple[int, ...]]
+    lost_by_key: Mapping[Place, tuple[int, ...]]
 
     @property
-    def share(self) -> float:
+    def lost_percent(self) -> float:
         """Percent of the acknowledged writes."""
         return 100 * self.lost / self.acked if self.acked else 0.0
 
 
-def lost_updates(trial: Trial) -> LostUpdates:
+def find_lost_updates(trial: Trial) -> LostUpdates:
     """Count them, for keys whose primaries were all dumped."""
     by_mode: dict[str, tuple[int, int]] = {}
-    by_place: dict[Place, tuple[int, ...]] = {}
-    for one in histories(trial, Conflicts.LWW):
-        if one.ending.missing:
+    lost_by_key: dict[Place, tuple[int, ...]] = {}
+    for one in key_histories(trial, Conflicts.LWW):
+        if one.final.why_incomplete:
             continue
         lost = frozenset(_lost(one))
         for write in one.acked:
             acked_so_far, lost_so_far = by_mode.get(write.mode, (0, 0))
             by_mode[write.mode] = (acked_so_far + 1, lost_so_far + (write.index in lost))
         if lost:
-            by_place[one.place] = tuple(sorted(lost))
+            lost_by_key[one.place] = tuple(sorted(lost))
     return LostUpdates(
         acked=sum(acked for acked, _ in by_mode.values()),
         lost=sum(lost for _, lost in by_mode.values()),
         by_mode=by_mode,
-        by_place=by_place,
+        lost_by_key=lost_by_key,
     )
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Check the keys of buckets without siblings."""
-    objects = histories(trial, Conflicts.LWW)
-    updates = lost_updates(trial)
+    objects = key_histories(trial, Conflicts.LWW)
+    updates = find_lost_updates(trial)
     stamps = _stamps(trial)
     numbers = {"acknowledged_writes": updates.acked, "overwritten_unseen_as_allowed": updates.lost}
     breaches = [b for one in objects for b in _breaches(one, stamps.get(one.place, {}))]
-    return RULE.judge(trial, len(objects), numbers, breaches=breaches, unknown=undumped(objects))
+    return RULE.judge(
+        trial, len(objects), numbers, breaches=breaches, unknown=describe_undumped(objects)
+    )
 
 
-def _lost(one: ObjectHistory) -> Iterator[int]:
-    latest = one.ending.latest
+def _lost(one: KeyRecord) -> Iterator[int]:
+    latest = one.final.latest
     left = {i for value in latest if not value.deleted for i in one.writers_of(value.text)}
     if not latest or any(value.deleted for value in latest):
         # No value is left, so any delete may have won.
         left |= set(one.deletes)
-    known = one.causality.possibly_below(left)
+    known = one.causality.possibly_before(left)
     return (write.index for write in one.acked if write.index not in left | known)
 
 
-def _breaches(one: ObjectHistory, stamps: Mapping[int, int]) -> Iterator[Breach]:
+def _breaches(one: KeyRecord, stamps: Mapping[int, int]) -> Iterator[Breach]:
     for operation in one.operations:
         if operation.outcome is Outcome.OK and len(operation.shown or ()) > 1:
-            said = f"{told(operation)} showed {len(operation.shown or ())} values"
-            yield Breach(said, (operation.index,))
-    latest = one.ending.latest
+            text = f"{operation.label} showed {len(operation.shown or ())} values"
+            yield Breach(text, (operation.index,))
+    latest = one.final.latest
     puts = [write for write in one.acked if write.action is Action.PUT]
-    if not latest and puts and not one.deletes and not one.ending.missing:
-        yield Breach(f"nothing is left of {at(one.place)}, which nobody deleted", (puts[-1].index,))
+    if not latest and puts and not one.deletes and not one.final.why_incomplete:
+        yield Breach(
+            f"nothing is left of {key_path(one.place)}, which nobody deleted", (puts[-1].index,)
+        )
     for value in latest:
         if not value.deleted and not one.writers_of(value.text):
-            said = f"{at(one.place)} ended as {value.text[:60]!r}, which nobody is known to have"
+            text = (
+                f"{key_path(one.place)} ended as {value.text[:60]!r}, which nobody is known to have"
+            )
             writers = one.causality.writers_of(value.text)
-            yield Breach(f"{said} written", writers, one.place, kind="unwritten")
+            yield Breach(f"{text} written", writers, one.place, kind="unwritten")
     latest_ms = latest[0].modified_at_ms if latest else 0
     for write in one.acked:
-        if (later_ms := stamps.get(write.index, 0) - latest_ms) > 0 and not one.ending.missing:
-            said = f"{told(write)} is on a disk and {later_ms} ms later than what is left"
-            yield Breach(said, (write.index,), kind="outdated")
+        if (
+            later_ms := stamps.get(write.index, 0) - latest_ms
+        ) > 0 and not one.final.why_incomplete:
+            text = f"{write.label} is on a disk and {later_ms} ms later than what is left"
+            yield Breach(text, (write.index,), kind="outdated")
 
 
 def _stamps(trial: Trial) -> Mapping[Place, Mapping[int, int]]:
     """The timestamps of writes that any node still holds, by key and index."""
-    states = states_by_place(trial)
+    states = states_by_key(trial)
     stamps: dict[Place, dict[int, int]] = {}
-    for one in histories(trial, Conflicts.LWW):
+    for one in key_histories(trial, Conflicts.LWW):
         of_object = stamps.setdefault(one.place, {})
         for state in states.get(one.place, ()):
             for value in state.values:

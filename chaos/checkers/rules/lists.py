@@ -11,31 +11,30 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, KeyList, Operation, Trial
-from chaos.checkers.support.messages import told
-from chaos.checkers.support.objects import ObjectHistory, histories
-from chaos.checkers.support.spans import before_loss
+from chaos.checkers.support.objects import KeyRecord, key_histories
+from chaos.checkers.support.spans import before_disk_loss
 
 RULE: Final = Rule("a list has every key that exists, once, and no other", "list", is_safety=True)
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare each list with the writes and deletes around it."""
-    judged = before_loss(trial, trial.lists)
-    objects = histories(trial, Conflicts.SIBLINGS)
+    judged = before_disk_loss(trial, trial.lists)
+    objects = key_histories(trial, Conflicts.SIBLINGS)
     longest = max((len(one.keys) for one in judged), default=0)
     numbers = {"queries": sum(one.is_query for one in judged), "keys_in_the_longest": longest}
     breaches = [breach for one in judged for breach in _breaches(one, objects)]
     return RULE.judge(trial, len(judged), numbers, breaches=breaches)
 
 
-def _breaches(keys: KeyList, objects: Sequence[ObjectHistory]) -> Iterator[Breach]:
-    def breach(key: str, said: str, write: Operation | None = None) -> Breach:
+def _breaches(keys: KeyList, objects: Sequence[KeyRecord]) -> Iterator[Breach]:
+    def breach(key: str, text: str, write: Operation | None = None) -> Breach:
         noun = "query" if keys.is_query else "list"
         which = f"the {noun} that {keys.node} was asked for at {keys.invoked_s:.3f} s"
-        why = f", although {told(write)} had been acknowledged" if write else ""
+        why = f", although {write.label} had been acknowledged" if write else ""
         evidence = (write.index,) if write else ()
         return Breach(
-            f"{which} {said}{why}", evidence, (keys.bucket, key), keys.node, at_s=keys.invoked_s
+            f"{which} {text}{why}", evidence, (keys.bucket, key), keys.node, at_s=keys.invoked_s
         )
 
     times = Counter(keys.keys)
@@ -44,13 +43,13 @@ def _breaches(keys: KeyList, objects: Sequence[ObjectHistory]) -> Iterator[Breac
         acked = [write for write in one.acked if write.returned_s < keys.invoked_s]
         begun = [write for write in one.writes if write.invoked_s <= keys.returned_s]
         if not (count := times.pop(key, 0)):
-            deleted = order.possibly_below(w.index for w in begun if w.action is Action.DELETE)
+            deleted = order.possibly_before(w.index for w in begun if w.action is Action.DELETE)
             if alive := [w for w in acked if w.action is Action.PUT and w.index not in deleted]:
                 yield breach(key, f"lacks {key}", alive[-1])
         elif count > 1:
             yield breach(key, f"has {key} {count} times")
         else:
-            gone = order.certainly_below(write.index for write in acked)
+            gone = order.certainly_before(write.index for write in acked)
             if gone.issuperset(w.index for w in begun if w.action is Action.PUT):
                 yield breach(key, f"has {key}", acked[-1] if acked else None)
     yield from (breach(key, f"has {key}, which nobody wrote") for key in times)

@@ -10,8 +10,7 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, Operation, Trial
-from chaos.checkers.support.messages import told
-from chaos.checkers.support.objects import ObjectHistory, histories, undumped
+from chaos.checkers.support.objects import KeyRecord, describe_undumped, key_histories
 
 RULE: Final = Rule("no acknowledged write is lost", "acknowledged write", is_safety=True)
 
@@ -26,30 +25,30 @@ def check(trial: Trial) -> RuleOutcome:
 
     Keys with undelivered hints are left to the rule of convergence.
     """
-    objects = histories(trial, Conflicts.SIBLINGS)
-    judged = [one for one in objects if not one.ending.is_hinted and not one.ending.missing]
+    objects = key_histories(trial, Conflicts.SIBLINGS)
+    judged = [one for one in objects if not one.final.is_hinted and not one.final.why_incomplete]
     acked = sum(len(one.acked) for one in judged)
     numbers = {"keys": len(judged), "keys_left_out": len(objects) - len(judged)}
     writes = (write for one in judged for write in _lost(one))
-    breaches = [Breach(f"{told(one)} {_HOW_LOST[one.action]}", (one.index,)) for one in writes]
-    return RULE.judge(trial, acked, numbers, breaches=breaches, unknown=undumped(objects))
+    breaches = [Breach(f"{one.label} {_HOW_LOST[one.action]}", (one.index,)) for one in writes]
+    return RULE.judge(trial, acked, numbers, breaches=breaches, unknown=describe_undumped(objects))
 
 
-def lost(trial: Trial) -> frozenset[int]:
+def find_lost_writes(trial: Trial) -> frozenset[int]:
     """Indexes of all lost writes."""
     return frozenset(breach.operations[0] for breach in check(trial).breaches)
 
 
-def _lost(one: ObjectHistory) -> Iterator[Operation]:
+def _lost(one: KeyRecord) -> Iterator[Operation]:
     stored, order = one.stored, one.causality
-    replaced = order.possibly_below(stored | set(one.deletes))
-    replaced_by_values = order.possibly_below(stored)
+    replaced = order.possibly_before(stored | set(one.deletes))
+    replaced_by_values = order.possibly_before(stored)
     for write in one.acked:
         if write.action is Action.PUT:
             is_lost = write.index not in stored and write.index not in replaced
         else:
             is_lost = (
-                not one.ending.tombstones
+                not one.final.tombstones
                 and write.index not in replaced_by_values
                 and not stored.isdisjoint(order.certain_ancestors(write.index))
             )

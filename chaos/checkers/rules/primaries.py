@@ -9,13 +9,12 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Operation, Outcome, RecordedFault, Trial
-from chaos.checkers.support.messages import told
 from chaos.faults.links import CutKind, Direction, unanswered
 
 RULE: Final = Rule("only primaries count towards PR and PW", "request")
 
 
-def applies(trial: Trial) -> bool:
+def applies_to(trial: Trial) -> bool:
     """Whether some mode sets PR or PW, and no key's primaries changed during the trial."""
     has_moved = any(mark.name in ("ordered", "moved") for mark in trial.head.marks)
     return any(mode.pr or mode.pw for mode in trial.head.modes) and not has_moved
@@ -34,11 +33,11 @@ def check(trial: Trial) -> RuleOutcome:
         reached = len(_reachable(trial, request).intersection(primaries[request.place]))
         beyond_reach += reached < needed
         if reached < needed and request.outcome is Outcome.OK:
-            said = (
-                f"{told(request)} succeeded with {what}={needed}, though {request.node} could reach"
+            text = (
+                f"{request.label} succeeded with {what}={needed}, though {request.node} could reach"
                 f" only {reached} of its primaries ({' '.join(primaries[request.place])})"
             )
-            breaches.append(Breach(said, (request.index,)))
+            breaches.append(Breach(text, (request.index,)))
     # The probes test the fault injection. If a probe failed, traffic may have crossed a cut link,
     # and a violation proves nothing.
     rule = RULE._replace(is_safety=all(probe.passed for probe in trial.head.probes))

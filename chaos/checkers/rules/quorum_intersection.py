@@ -10,8 +10,7 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.rules.staleness import by_mode, read_checks
-from chaos.checkers.support.messages import told
+from chaos.checkers.rules.staleness import check_reads, staleness_by_mode
 
 RULE: Final = Rule(
     "with strict quorums and R + W > N, no read misses an acknowledged write",
@@ -20,7 +19,7 @@ RULE: Final = Rule(
 )
 
 
-def overlapping(trial: Trial) -> frozenset[str]:
+def intersecting_modes(trial: Trial) -> frozenset[str]:
     """Names of the modes whose quorums have a node in common."""
     has_wrong_clock = any(fault.kind == "clock" for fault in trial.head.faults)
     return frozenset(
@@ -32,19 +31,19 @@ def overlapping(trial: Trial) -> frozenset[str]:
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare each read in such a mode with the writes acknowledged before it."""
-    modes = overlapping(trial)
+    modes = intersecting_modes(trial)
     own = [operation for operation in trial.operations if operation.mode in modes]
     last = trial.samples[-1].states if trial.samples else {}
     gone = {node for node, state in last.items() if state == "stopped"}
     wipes = [fault for fault in trial.head.faults if fault.kind == "wipe"]
     lost_s = [fault.began.from_s for fault in wipes if not gone.issuperset(fault.targets)]
     until_s = min(lost_s, default=float("inf"))
-    seen = [one for one in read_checks(own, trial.head.modes) if one.at_s < until_s]
+    seen = [one for one in check_reads(own, trial.head.modes) if one.at_s < until_s]
     operations = {operation.index: operation for operation in own}
-    numbers = {f"with {mode}": found.reads for mode, found in by_mode(seen).items()}
+    numbers = {f"with {mode}": found.reads for mode, found in staleness_by_mode(seen).items()}
     breaches = [
         Breach(
-            f"{told(read)} ({one.mode}) was answered {read.status} without write #{one.missed[0]},"
+            f"{read.label} ({one.mode}) was answered {read.status} without write #{one.missed[0]},"
             f" which was acknowledged {1000 * one.behind_s:.0f} ms before",
             (one.missed[0], one.operation),
         )

@@ -8,8 +8,8 @@ from typing import Final
 
 from chaos.checkers.findings import Table
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.rules.sessions import Guarantee, sessions
-from chaos.checkers.rules.staleness import by_mode, read_checks
+from chaos.checkers.rules.sessions import Guarantee, find_violations
+from chaos.checkers.rules.staleness import check_reads, staleness_by_mode
 
 TITLE: Final = "Stale reads in the whole trial"
 
@@ -21,7 +21,7 @@ _DESCRIPTION: Final = (
 )
 
 
-def table(trials: Sequence[Trial]) -> Table | None:
+def tabulate_stale_reads(trials: Sequence[Trial]) -> Table | None:
     """A row for each trial and mode that was read in; None if none was."""
     rows = [row for trial in trials for row in _rows(trial)]
     return Table(TITLE, _DESCRIPTION, rows) if rows else None
@@ -29,10 +29,13 @@ def table(trials: Sequence[Trial]) -> Table | None:
 
 def _rows(trial: Trial) -> Iterator[dict[str, object]]:
     modes = trial.head.modes
-    kept = sessions(trial.operations, modes)
-    for mode, found in by_mode(read_checks(trial.operations, modes)).items():
-        depths = {"median_writes_missed": found.versions.median, "most": found.versions.most}
-        depths |= {"median_age_s": found.behind_s.median, "oldest_s": found.behind_s.most}
+    kept = find_violations(trial.operations, modes)
+    for mode, found in staleness_by_mode(check_reads(trial.operations, modes)).items():
+        depths = {
+            "median_writes_missed": found.writes_missed.median,
+            "most": found.writes_missed.maximum,
+        }
+        depths |= {"median_age_s": found.behind_s.median, "oldest_s": found.behind_s.maximum}
         yield {
             "trial": trial.name,
             "mode": mode,

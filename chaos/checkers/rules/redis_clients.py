@@ -8,50 +8,55 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.commands import VERBS
+from chaos.checkers.recordings.commands import COMMANDS
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.rules.jobs import QUEUE
-from chaos.checkers.support.messages import at, told
-from chaos.checkers.support.objects import describe_unread, effective_writes, part, without
-from chaos.checkers.support.spans import before_loss
+from chaos.checkers.support.messages import key_path
+from chaos.checkers.support.objects import (
+    describe_unread,
+    drop_buckets,
+    effective_writes,
+    select_conflicts,
+)
+from chaos.checkers.support.spans import before_disk_loss
 
 RULE: Final = Rule(
     "Redis clients read every acknowledged write, and a lock has one winner", "read", is_safety=True
 )
 
 
-def keys_of(trial: Trial) -> Trial:
+def select_redis_keys(trial: Trial) -> Trial:
     """The part of a trial that this rule is about: `commands.py` and `jobs.py` judge the rest."""
-    others = {op.bucket for op in trial.operations if op.note in VERBS or op.workload == QUEUE}
-    return without(part(trial, Conflicts.REDIS), others)
+    others = {op.bucket for op in trial.operations if op.note in COMMANDS or op.workload == QUEUE}
+    return drop_buckets(select_conflicts(trial, Conflicts.REDIS), others)
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare each read with the writes to its key that may have had an effect."""
     writes = effective_writes(trial)
-    judged = (*before_loss(trial, trial.operations), *trial.last_reads)
+    judged = (*before_disk_loss(trial, trial.operations), *trial.last_reads)
     reads = [one for one in judged if one.outcome is Outcome.OK and one.shown is not None]
-    breaches = [breach for read in reads for breach in of_read(read, writes.get(read.place, ()))]
+    breaches = [breach for read in reads for breach in check_read(read, writes.get(read.place, ()))]
     won = 0
     for place, some in writes.items():
-        tried = before_loss(trial, (one for one in some if one.workload == "locks"))
+        tried = before_disk_loss(trial, (one for one in some if one.workload == "locks"))
         winners = [one for one in tried if one.outcome is Outcome.OK]
         won += len(winners)
         if len(winners) > 1:
-            said = f"{at(place)} was won by {' and '.join(one.client for one in winners)}"
-            breaches.append(Breach(said, tuple(one.index for one in winners)))
+            text = f"{key_path(place)} was won by {' and '.join(one.client for one in winners)}"
+            breaches.append(Breach(text, tuple(one.index for one in winners)))
     acknowledged = sum(one.outcome is Outcome.OK for some in writes.values() for one in some)
     numbers = {"acknowledged_writes": acknowledged, "locks_won": won}
     unknown = describe_unread(trial, writes)
     return RULE.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
 
 
-def of_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]:
+def check_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]:
     """What is wrong with a read, given the writes of its key that may have had an effect."""
     begun = [one for one in writes if one.invoked_s <= read.returned_s]
     done = [one for one in begun if one.outcome is Outcome.OK and one.returned_s < read.invoked_s]
-    shown, where = read.shown or (), f"{at(read.place)} at {read.node}"
+    shown, where = read.shown or (), f"{key_path(read.place)} at {read.node}"
     if writes and writes[0].workload == "counters":
         least = len(done) + read.is_write
         if not least <= sum(map(int, shown)) <= len(begun):
@@ -65,5 +70,5 @@ def of_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]:
         return
     for write in done:  # one with an unknown outcome may take effect at any later time
         if source is None or (source.outcome is Outcome.OK and source.returned_s < write.invoked_s):
-            yield Breach(f"{where} is {shown} after {told(write)}", (write.index,), read=read)
+            yield Breach(f"{where} is {shown} after {write.label}", (write.index,), read=read)
             return

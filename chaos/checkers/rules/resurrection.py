@@ -11,43 +11,42 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.support.messages import told
-from chaos.checkers.support.objects import ObjectHistory, histories, undumped
+from chaos.checkers.support.objects import KeyRecord, describe_undumped, key_histories
 
 RULE: Final = Rule("no deleted or replaced value comes back", "replaced value", is_safety=True)
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Look for such values in each key with siblings whose replicas are equal."""
-    objects = histories(trial, Conflicts.SIBLINGS)
-    judged = [one for one in objects if one.ending.is_settled]
+    objects = key_histories(trial, Conflicts.SIBLINGS)
+    judged = [one for one in objects if one.final.is_settled]
     # A read may have shown a write that only a wiped disk had. Then the older value stays.
     is_shown_kept = not any(fault.kind == "wipe" for fault in trial.head.faults)
     gone = {one.place: _gone(one, is_shown_kept=is_shown_kept) for one in judged}
     numbers = {"keys": len(judged), "keys_left_out": len(objects) - len(judged)}
     breaches = [breach for one in judged for breach in _back(one, gone[one.place])]
     count = sum(map(len, gone.values()))
-    return RULE.judge(trial, count, numbers, breaches=breaches, unknown=undumped(objects))
+    return RULE.judge(trial, count, numbers, breaches=breaches, unknown=describe_undumped(objects))
 
 
-def _gone(one: ObjectHistory, *, is_shown_kept: bool) -> frozenset[int]:
-    gone = one.causality.certainly_below(write.index for write in one.acked)
-    return gone | one.causality.certainly_gone() if is_shown_kept else gone
+def _gone(one: KeyRecord, *, is_shown_kept: bool) -> frozenset[int]:
+    gone = one.causality.certainly_before(write.index for write in one.acked)
+    return gone | one.causality.certainly_replaced() if is_shown_kept else gone
 
 
-def _back(one: ObjectHistory, gone: frozenset[int]) -> Iterator[Breach]:
-    for text in one.ending.texts:
+def _back(one: KeyRecord, gone: frozenset[int]) -> Iterator[Breach]:
+    for text in one.final.texts:
         writers = one.writers_of(text)
         if not writers or not gone.issuperset(writers):
             continue
         write = one.operation(writers[0])
         after = _seen_gone(one, write)
-        because = "" if after is None else f", though it was gone after {told(after)}"
+        because = "" if after is None else f", though it was gone after {after.label}"
         evidence = (write.index,) if after is None else (write.index, after.index)
-        yield Breach(f"the value of {told(write)} is back in the end{because}", evidence)
+        yield Breach(f"the value of {write.label} is back in the end{because}", evidence)
 
 
-def _seen_gone(one: ObjectHistory, write: Operation) -> Operation | None:
+def _seen_gone(one: KeyRecord, write: Operation) -> Operation | None:
     """The first operation after which the write was known to be gone."""
     order = one.causality
     for operation in sorted(one.operations, key=lambda operation: operation.returned_s):

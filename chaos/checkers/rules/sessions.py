@@ -18,10 +18,14 @@ from typing import Final, NamedTuple
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.support.messages import told
-from chaos.checkers.support.missed_writes import Replaced, acknowledged, is_read, replaced
-from chaos.checkers.support.objects import by_object
-from chaos.checkers.support.spans import before_loss
+from chaos.checkers.support.missed_writes import (
+    MissedWriteFinder,
+    acknowledged_writes,
+    choose_finder,
+    is_answered_read,
+)
+from chaos.checkers.support.objects import group_by_key
+from chaos.checkers.support.spans import before_disk_loss
 
 RULE: Final = Rule(
     "a read with a token is not behind what its client wrote or read", "read", is_safety=True
@@ -45,7 +49,7 @@ class Violation(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sessions:
+class SessionViolations:
     """The number of reads by mode, and the violations in the order of the reads."""
 
     reads: dict[str, int]
@@ -61,27 +65,29 @@ def check(trial: Trial) -> RuleOutcome:
     """Look for violations in the modes with tokens, until a disk is lost."""
     modes = {mode.name for mode in trial.head.modes if mode.token}
     own = [op for op in trial.operations if op.mode in modes]
-    reads = {op.index: op for op in before_loss(trial, filter(is_read, own))}
+    reads = {op.index: op for op in before_disk_loss(trial, filter(is_answered_read, own))}
     breaches = [
-        Breach(f"{told(reads[read])} lacks write #{missed[0]} ({broken})", (missed[0], read))
-        for broken, _, read, missed in sessions(own, trial.head.modes).violations
+        Breach(f"{reads[read].label} lacks write #{missed[0]} ({broken})", (missed[0], read))
+        for broken, _, read, missed in find_violations(own, trial.head.modes).violations
         if read in reads
     ]
     return RULE.judge(trial, len(reads), breaches=breaches)
 
 
-def sessions(operations: Iterable[Operation], modes: Sequence[ConsistencyMode]) -> Sessions:
+def find_violations(
+    operations: Iterable[Operation], modes: Sequence[ConsistencyMode]
+) -> SessionViolations:
     """Follow each client on each key. `modes` say which keys keep siblings."""
     reads: Counter[str] = Counter()
     violations: list[Violation] = []
-    for own in by_object(operations).values():
-        rule = replaced(own, modes)
+    for own in group_by_key(operations).values():
+        rule = choose_finder(own, modes)
         writers = _writers(own)
-        reads.update(operation.mode for operation in filter(is_read, own))
+        reads.update(operation.mode for operation in filter(is_answered_read, own))
         for session in _by_client(own):
             violations += _own_writes(session, rule)
             violations += _seen_before(session, rule, writers)
-    return Sessions(
+    return SessionViolations(
         reads=dict(sorted(reads.items())),
         violations=tuple(sorted(violations, key=lambda violation: violation.read)),
     )
@@ -103,10 +109,10 @@ def _writers(operations: Iterable[Operation]) -> dict[str, Operation]:
     }
 
 
-def _own_writes(session: Sequence[Operation], rule: Replaced) -> list[Violation]:
-    writes = acknowledged(session)
+def _own_writes(session: Sequence[Operation], rule: MissedWriteFinder) -> list[Violation]:
+    writes = acknowledged_writes(session)
     found: list[Violation] = []
-    for read in filter(is_read, session):
+    for read in filter(is_answered_read, session):
         before = [write for write in writes if write.returned_s < read.invoked_s]
         if missed := rule.missed(read, before):
             found.append(_violation(Guarantee.READ_YOUR_WRITES, read, missed))
@@ -114,12 +120,12 @@ def _own_writes(session: Sequence[Operation], rule: Replaced) -> list[Violation]
 
 
 def _seen_before(
-    session: Sequence[Operation], rule: Replaced, writers: Mapping[str, Operation]
+    session: Sequence[Operation], rule: MissedWriteFinder, writers: Mapping[str, Operation]
 ) -> list[Violation]:
     past = _Past(rule, writers)
     found: list[Violation] = []
     for operation in sorted(session, key=lambda operation: operation.returned_s):
-        missed = past.missed_by(operation) if is_read(operation) else []
+        missed = past.missed_by(operation) if is_answered_read(operation) else []
         if missed:
             found.append(_violation(Guarantee.MONOTONIC_READS, operation, missed))
         past.add(operation, went_back=bool(missed))
@@ -133,7 +139,7 @@ def _violation(guarantee: Guarantee, read: Operation, missed: Sequence[Operation
 class _Past:
     """What one client was shown of one object so far."""
 
-    def __init__(self, rule: Replaced, writers: Mapping[str, Operation]) -> None:
+    def __init__(self, rule: MissedWriteFinder, writers: Mapping[str, Operation]) -> None:
         self._rule = rule
         self._writers = writers
         self._shown: dict[str, float] = {}  # by text, since when

@@ -14,15 +14,15 @@ from typing import NamedTuple
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
-from chaos.checkers.support.memo import kept
+from chaos.checkers.support.memo import cache_by_identity
 from chaos.checkers.support.missed_writes import (
-    Replaced,
-    ReplacedByTheLast,
-    acknowledged,
-    is_read,
-    replaced,
+    LastWriteFinder,
+    MissedWriteFinder,
+    acknowledged_writes,
+    choose_finder,
+    is_answered_read,
 )
-from chaos.checkers.support.objects import by_object
+from chaos.checkers.support.objects import group_by_key
 
 
 class ReadCheck(NamedTuple):
@@ -56,8 +56,8 @@ class ReadCheck(NamedTuple):
         return self.newest is not None and self.newest not in self.missed
 
 
-@kept
-def read_checks(
+@cache_by_identity
+def check_reads(
     operations: Iterable[Operation], modes: Sequence[ConsistencyMode], *, alike: bool = False
 ) -> tuple[ReadCheck, ...]:
     """All successful reads, in the order in which they were sent.
@@ -65,18 +65,20 @@ def read_checks(
     With `alike`, keys with siblings are judged like last-write-wins keys, so that modes compare.
     """
     found: list[ReadCheck] = []
-    for own in by_object(operations).values():
-        rule = ReplacedByTheLast(own) if alike else replaced(own, modes)
+    for own in group_by_key(operations).values():
+        rule = LastWriteFinder(own) if alike else choose_finder(own, modes)
         found += _read_checks_of_one(own, rule)
     return tuple(sorted(found, key=lambda read_check: read_check.operation))
 
 
-def _read_checks_of_one(operations: Sequence[Operation], rule: Replaced) -> list[ReadCheck]:
-    writes = acknowledged(operations)
+def _read_checks_of_one(
+    operations: Sequence[Operation], rule: MissedWriteFinder
+) -> list[ReadCheck]:
+    writes = acknowledged_writes(operations)
     acknowledged_s = [write.returned_s for write in writes]
     return [
         _read_check(read, before, rule.missed(read, before))
-        for read in filter(is_read, operations)
+        for read in filter(is_answered_read, operations)
         for before in [writes[: bisect_left(acknowledged_s, read.invoked_s)]]
     ]
 
@@ -96,7 +98,7 @@ def _read_check(
     )
 
 
-def within(
+def reads_in_window(
     seen: Iterable[ReadCheck], from_s: float, until_s: float = math.inf
 ) -> tuple[ReadCheck, ...]:
     """The reads that were sent in a window of time."""
@@ -106,17 +108,17 @@ def within(
 # ---- how many, by how much, how long
 
 
-class Spread(NamedTuple):
+class MedianAndMax(NamedTuple):
     """The median and the largest of some numbers; both 0 if there are none."""
 
     median: float
-    most: float
+    maximum: float
 
 
-def spread(numbers: Iterable[float]) -> Spread:
+def median_and_max(numbers: Iterable[float]) -> MedianAndMax:
     """The median is one of the numbers (the nearest rank)."""
     ordered = sorted(numbers) or [0.0]
-    return Spread(median_low(ordered), ordered[-1])
+    return MedianAndMax(median_low(ordered), ordered[-1])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,8 +127,8 @@ class Staleness:
 
     reads: int
     stale: int
-    versions: Spread
-    behind_s: Spread
+    writes_missed: MedianAndMax
+    behind_s: MedianAndMax
 
     @property
     def percent(self) -> float:
@@ -134,29 +136,29 @@ class Staleness:
         return 100 * self.stale / self.reads if self.reads else 0.0
 
 
-def staleness(seen: Iterable[ReadCheck]) -> Staleness:
+def sum_staleness(seen: Iterable[ReadCheck]) -> Staleness:
     """Summarise some reads."""
     looked = tuple(seen)
     stale = [read_check for read_check in looked if read_check.is_stale]
     return Staleness(
         reads=len(looked),
         stale=len(stale),
-        versions=spread(len(read_check.missed) for read_check in stale),
-        behind_s=spread(read_check.behind_s for read_check in stale),
+        writes_missed=median_and_max(len(read_check.missed) for read_check in stale),
+        behind_s=median_and_max(read_check.behind_s for read_check in stale),
     )
 
 
-def by_mode_and_side(seen: Iterable[ReadCheck]) -> dict[tuple[str, str], Staleness]:
+def staleness_by_side(seen: Iterable[ReadCheck]) -> dict[tuple[str, str], Staleness]:
     """Summarise the reads of each mode and side, sorted by name."""
     groups: dict[tuple[str, str], list[ReadCheck]] = defaultdict(list)
     for read_check in seen:
         groups[read_check.mode, read_check.side].append(read_check)
-    return {group: staleness(groups[group]) for group in sorted(groups)}
+    return {group: sum_staleness(groups[group]) for group in sorted(groups)}
 
 
-def by_mode(seen: Iterable[ReadCheck]) -> dict[str, Staleness]:
+def staleness_by_mode(seen: Iterable[ReadCheck]) -> dict[str, Staleness]:
     """Summarise the reads of each mode, sorted by name."""
     groups: dict[str, list[ReadCheck]] = defaultdict(list)
     for read_check in seen:
         groups[read_check.mode].append(read_check)
-    return {mode: staleness(groups[mode]) for mode in sorted(groups)}
+    return {mode: sum_staleness(groups[mode]) for mode in sorted(groups)}

@@ -26,10 +26,12 @@ from chaos.checkers.rules import (
     sessions,
     sibling_sets,
 )
-from chaos.checkers.support.objects import part, without
+from chaos.checkers.support.objects import drop_buckets, select_conflicts
 
 
-def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutcome, ...]:
+def check_standard_rules(
+    trial: Trial, *, hints_may_expire: bool = False
+) -> tuple[RuleOutcome, ...]:
     """The outcome of every rule that applies to a trial, each for the keys that it is about.
 
     Raises:
@@ -38,16 +40,19 @@ def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutco
     asked = {operation.mode for operation in trial.operations}
     modes = [mode for mode in trial.head.modes if mode.name in asked]
     conflicts = {mode.conflicts for mode in modes}
-    plain, redis = part(trial, Conflicts.SIBLINGS, Conflicts.LWW), redis_clients.keys_of(trial)
+    plain, redis = (
+        select_conflicts(trial, Conflicts.SIBLINGS, Conflicts.LWW),
+        redis_clients.select_redis_keys(trial),
+    )
     timed = {op.bucket for op in trial.operations if op.workload == RIVAL_TTLS}
-    computed = without(part(trial, Conflicts.COUNTER, Conflicts.SET), timed)
+    computed = drop_buckets(select_conflicts(trial, Conflicts.COUNTER, Conflicts.SET), timed)
     rules = (
-        (fault_effects.probes_passed, trial, True),
+        (fault_effects.check_probes, trial, True),
         (fault_effects.check, trial, True),
         # First, because later rules take a damaged value for a lost write.
         (integrity.check, plain, plain.operations or not asked),
-        (copies.on_w_nodes, plain, trial.copies),
-        (copies.kept_in_move, plain, trial.copies and trial.head.mark_s("ordered")),
+        (copies.check_w_copies, plain, trial.copies),
+        (copies.check_copies_in_move, plain, trial.copies and trial.head.mark_s("ordered")),
         (lists.check, plain, trial.lists),
         (lost_writes.check, plain, Conflicts.SIBLINGS in conflicts),
         (sibling_sets.check, plain, Conflicts.SIBLINGS in conflicts),
@@ -55,17 +60,17 @@ def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutco
         (last_write_wins.check, plain, Conflicts.LWW in conflicts),
         (redis_clients.check, redis, redis.operations),
         (commands.check, trial, any(mode.linearizable for mode in modes)),
-        (expiry.one_holder, redis, any(op.workload == "leases" for op in redis.operations)),
+        (expiry.check_leases, redis, any(op.workload == "leases" for op in redis.operations)),
         (datatypes.check, computed, computed.operations),
-        (expiry.longest_counts, trial, timed),
+        (expiry.check_longest_ttl, trial, timed),
         (
             quorum_intersection.check,
             plain,
-            quorum_intersection.overlapping(plain) & {op.mode for op in plain.operations},
+            quorum_intersection.intersecting_modes(plain) & {op.mode for op in plain.operations},
         ),
-        (primaries.check, trial, primaries.applies(trial)),
+        (primaries.check, trial, primaries.applies_to(trial)),
         (sessions.check, plain, any(mode.token for mode in modes)),
-        (expiry.on_time, plain, any(op.note == WRITTEN for op in plain.operations)),
+        (expiry.check_ttls, plain, any(op.note == WRITTEN for op in plain.operations)),
         (convergence.check, trial, True),
         (definite_failures.check, trial, True),
         (last_reads.check, plain, plain.last_reads),

@@ -18,13 +18,13 @@ LATE_S_MAX = 2.0
 """If a request was sent later than this, the load was not the planned one."""
 
 
-def evenly(rate_hz: float, rng: Random) -> Iterator[float]:
+def even_arrivals(rate_hz: float, rng: Random) -> Iterator[float]:
     """Seconds of evenly spaced arrivals. A random offset keeps streams of one rate apart."""
     phase = rng.random()
     return ((phase + number) / rate_hz for number in count())
 
 
-def poisson(rate_hz: float, rng: Random) -> Iterator[float]:
+def poisson_arrivals(rate_hz: float, rng: Random) -> Iterator[float]:
     """Seconds of independent arrivals, `rate_hz` a second on average."""
     at_s = 0.0
     while True:
@@ -32,7 +32,7 @@ def poisson(rate_hz: float, rng: Random) -> Iterator[float]:
         yield at_s
 
 
-def unlike_plan(trial: Trial) -> str:
+def describe_load_deviation(trial: Trial) -> str:
     """Why the load differed from its plan, which makes the trial invalid; "" if it did not."""
     given_up = sum(operation.error == OVERFULL for operation in trial.operations)
     if given_up:

@@ -1,6 +1,6 @@
 """The causal order of writes, which the store has to respect.
 
-x precedes y (is *below* it) if y was sent with the context of an answer that showed x or a
+x precedes y if y was sent with the context of an answer that showed x or a
 successor of x. The order follows from what clients sent and saw, never from the store's version
 vectors, which are under test.
 
@@ -74,15 +74,15 @@ class Causality:
         """The writes that may precede this one."""
         return self._set(self._past(self._operations[write]).possible)
 
-    def certainly_below(self, writes: Iterable[int]) -> frozenset[int]:
+    def certainly_before(self, writes: Iterable[int]) -> frozenset[int]:
         """The writes that certainly precede any of these."""
         return self._set(self._joined_pasts(writes).certain)
 
-    def possibly_below(self, writes: Iterable[int]) -> frozenset[int]:
+    def possibly_before(self, writes: Iterable[int]) -> frozenset[int]:
         """The writes that may causally precede any of these."""
         return self._set(self._joined_pasts(writes).possible)
 
-    def certainly_below_all(self, writes: Iterable[int]) -> frozenset[int]:
+    def certainly_before_all(self, writes: Iterable[int]) -> frozenset[int]:
         """The writes that certainly precede all of these; none if there are none."""
         pasts = [self._past(self._operations[write]).certain for write in writes]
         return self._set(reduce(and_, pasts)) if pasts else frozenset()
@@ -95,7 +95,7 @@ class Causality:
         """The writes that this operation's context may cover."""
         return self._set(self._shown[operation].possible)
 
-    def certainly_gone(self) -> frozenset[int]:
+    def certainly_replaced(self) -> frozenset[int]:
         """The writes that certainly precede a value or delete that some client was shown."""
         gone = 0
         for operation in self._operations.values():

@@ -4,9 +4,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from chaos.checkers.recordings.recording import Sample, Trial
-from chaos.checkers.support.processes import Life, lives
+from chaos.checkers.support.processes import ProcessSamples, samples_by_process
 
-MENDED: Final = ("exchange_keys_pulled_total", "exchange_keys_pushed_total")
+KEYS_REPAIRED: Final = ("exchange_keys_pulled_total", "exchange_keys_pushed_total")
 """Keys that anti-entropy copied between nodes."""
 
 READ_REPAIRS: Final = ("read_repairs_total",)
@@ -19,7 +19,7 @@ def hints_held(sample: Sample) -> float:
     return sum(figures.get("hints_held", 0.0) for figures in sample.nodes.values())
 
 
-def rise(
+def counter_rise(
     trial: Trial,
     names: Sequence[str],
     from_s: float = 0.0,
@@ -34,12 +34,12 @@ def rise(
     whose = set(trial.head.nodes if nodes is None else nodes)
     return sum(
         _at(life, names, until_s) - _at(life, names, from_s)
-        for life in lives(trial.samples)
+        for life in samples_by_process(trial.samples)
         if life.node in whose
     )
 
 
-def _at(life: Life, names: Sequence[str], at_s: float) -> float:
+def _at(life: ProcessSamples, names: Sequence[str], at_s: float) -> float:
     """What a process had counted by then; 0 before its start."""
     seen = [
         figures for when_s, figures in zip(life.at_s, life.figures, strict=True) if when_s <= at_s

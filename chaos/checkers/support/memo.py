@@ -27,7 +27,7 @@ class _Same(Generic[_Of]):
         return id(self.it)
 
 
-def kept(
+def cache_by_identity(
     function: Callable[Concatenate[_Of, _Options], _Result],
 ) -> Callable[Concatenate[_Of, _Options], _Result]:
     """Cache the results for the last few objects and options."""

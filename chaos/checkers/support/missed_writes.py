@@ -21,10 +21,9 @@ from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.checkers.support.causality import Causality
 from chaos.checkers.support.objects import Place as Place
-from chaos.checkers.support.objects import by_object as by_object
 
 
-class Replaced(Protocol):
+class MissedWriteFinder(Protocol):
     """What the reads of one key may leave out; `keeps_one` if it never has siblings."""
 
     keeps_one: ClassVar[bool]
@@ -34,15 +33,17 @@ class Replaced(Protocol):
         ...
 
 
-def replaced(operations: Sequence[Operation], modes: Iterable[ConsistencyMode]) -> Replaced:
+def choose_finder(
+    operations: Sequence[Operation], modes: Iterable[ConsistencyMode]
+) -> MissedWriteFinder:
     """The rule for the key of these operations. Without a known mode, it keeps siblings."""
     conflicts = {mode.name: mode.conflicts for mode in modes}
     if any(conflicts.get(op.mode) in (Conflicts.LWW, Conflicts.REDIS) for op in operations):
-        return ReplacedByTheLast(operations)
-    return ReplacedByContext(operations)
+        return LastWriteFinder(operations)
+    return SiblingsFinder(operations)
 
 
-def is_read(operation: Operation) -> bool:
+def is_answered_read(operation: Operation) -> bool:
     """Whether it is a read that was answered."""
     return (
         operation.action is Action.GET
@@ -51,13 +52,13 @@ def is_read(operation: Operation) -> bool:
     )
 
 
-def acknowledged(operations: Iterable[Operation]) -> list[Operation]:
+def acknowledged_writes(operations: Iterable[Operation]) -> list[Operation]:
     """The acknowledged writes, in the order of their acknowledgement."""
     writes = (op for op in operations if op.is_write and op.outcome is Outcome.OK)
     return sorted(writes, key=lambda write: write.returned_s)
 
 
-class ReplacedByContext:
+class SiblingsFinder:
     """A key that keeps siblings."""
 
     keeps_one: ClassVar[bool] = False
@@ -97,7 +98,7 @@ class ReplacedByContext:
         return any(writers and self._past[write.index].issuperset(writers) for writers in shown)
 
 
-class ReplacedByTheLast:
+class LastWriteFinder:
     """A key with last write wins."""
 
     keeps_one: ClassVar[bool] = True

@@ -17,8 +17,8 @@ from chaos.checkers.recordings.recording import (
     Trial,
 )
 from chaos.checkers.support.causality import Causality
-from chaos.checkers.support.memo import kept
-from chaos.checkers.support.messages import at
+from chaos.checkers.support.memo import cache_by_identity
+from chaos.checkers.support.messages import key_path
 from chaos.errors import RecordingError
 
 Place = tuple[str, str]
@@ -26,27 +26,27 @@ Place = tuple[str, str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ending:
+class FinalState:
     """What the primaries of a key held in the end.
 
     Attributes:
         values: those of all primaries together.
         tombstones: the most that one primary held.
-        missing: which primaries were not dumped, in words; "" if all were.
+        why_incomplete: which primaries were not dumped, in words; "" if all were.
         is_equal: they all held the same. A tombstone equals nothing, since it is being collected.
         is_hinted: some node still held a hint of the key.
     """
 
     values: tuple[HeldValue, ...]
     tombstones: int
-    missing: str
+    why_incomplete: str
     is_equal: bool
     is_hinted: bool
 
     @property
     def is_settled(self) -> bool:
         """Whether all primaries were dumped and equal, and no hint was left."""
-        return self.is_equal and not self.is_hinted and not self.missing
+        return self.is_equal and not self.is_hinted and not self.why_incomplete
 
     @property
     def texts(self) -> tuple[str, ...]:
@@ -61,14 +61,14 @@ class Ending:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ObjectHistory:
+class KeyRecord:
     """One key; `operations` are all requests for it, by index."""
 
     place: Place
     conflicts: Conflicts
     operations: tuple[Operation, ...]
     causality: Causality
-    ending: Ending
+    final: FinalState
 
     @property
     def writes(self) -> tuple[Operation, ...]:
@@ -92,47 +92,47 @@ class ObjectHistory:
     @property
     def stored(self) -> set[int]:
         """Indexes of the writes whose values were left in the end."""
-        return {index for text in self.ending.texts for index in self.writers_of(text)}
+        return {index for text in self.final.texts for index in self.writers_of(text)}
 
     def operation(self, index: int) -> Operation:
         return next(operation for operation in self.operations if operation.index == index)
 
 
-@kept
-def histories(trial: Trial, conflicts: Conflicts) -> Sequence[ObjectHistory]:
+@cache_by_identity
+def key_histories(trial: Trial, conflicts: Conflicts) -> Sequence[KeyRecord]:
     """The keys of a trial that handle conflicts in this way, sorted by bucket and key.
 
     Raises:
         RecordingError: an operation has a mode that the trial does not know.
     """
     modes = {mode.name: mode for mode in trial.head.modes}
-    placed, states = placements(trial), states_by_place(trial)
+    placed, states = placements_by_key(trial), states_by_key(trial)
     found = []
-    for place, operations in by_object(trial.operations).items():
+    for place, operations in group_by_key(trial.operations).items():
         mode = _mode(modes, operations[0])
         if mode.conflicts is not conflicts:
             continue
         found.append(
-            ObjectHistory(
+            KeyRecord(
                 place=place,
                 conflicts=conflicts,
                 operations=tuple(operations),
                 causality=Causality(operations),
-                ending=ending(place, states.get(place, ()), placed.get(place), mode.n),
+                final=final_state_of(place, states.get(place, ()), placed.get(place), mode.n),
             )
         )
     return found
 
 
-@kept
-def part(trial: Trial, *kinds: Conflicts) -> Trial:
+@cache_by_identity
+def select_conflicts(trial: Trial, *kinds: Conflicts) -> Trial:
     """A trial without the buckets that handle conflicts in other ways."""
     others = {mode.name for mode in trial.head.modes if mode.conflicts not in kinds}
     left_out = {op.bucket for op in (*trial.operations, *trial.last_reads) if op.mode in others}
-    return without(trial, left_out)
+    return drop_buckets(trial, left_out)
 
 
-def without(trial: Trial, left_out: set[str]) -> Trial:
+def drop_buckets(trial: Trial, left_out: set[str]) -> Trial:
     """A trial without these buckets."""
     if not left_out:
         return trial
@@ -144,7 +144,7 @@ def without(trial: Trial, left_out: set[str]) -> Trial:
     )
 
 
-def by_object(operations: Iterable[Operation]) -> dict[Place, list[Operation]]:
+def group_by_key(operations: Iterable[Operation]) -> dict[Place, list[Operation]]:
     """The operations on each key, in the order given; keys are sorted."""
     objects: dict[Place, list[Operation]] = defaultdict(list)
     for operation in operations:
@@ -154,7 +154,7 @@ def by_object(operations: Iterable[Operation]) -> dict[Place, list[Operation]]:
 
 def effective_writes(trial: Trial) -> dict[Place, list[Operation]]:
     """The writes of each key that may have had an effect."""
-    return by_object(
+    return group_by_key(
         op for op in trial.operations if op.is_write and op.outcome is not Outcome.FAIL
     )
 
@@ -162,21 +162,21 @@ def effective_writes(trial: Trial) -> dict[Place, list[Operation]]:
 def describe_unread(trial: Trial, places: Iterable[Place]) -> list[str]:
     """Which of these keys cannot be judged, because none of their last reads was answered."""
     answered = {read.place for read in trial.last_reads if read.outcome is Outcome.OK}
-    return [f"{at(place)} was not read in the end" for place in sorted({*places} - answered)]
+    return [f"{key_path(place)} was not read in the end" for place in sorted({*places} - answered)]
 
 
-@kept
-def placements(trial: Trial) -> Mapping[Place, Placement]:
+@cache_by_identity
+def placements_by_key(trial: Trial) -> Mapping[Place, Placement]:
     """Where each key belongs."""
     return {(one.bucket, one.key): one for one in trial.head.placements}
 
 
-def undumped(objects: Iterable[ObjectHistory]) -> list[str]:
+def describe_undumped(objects: Iterable[KeyRecord]) -> list[str]:
     """The keys that cannot be judged because a primary was not dumped, in words."""
-    return [one.ending.missing for one in objects if one.ending.missing]
+    return [one.final.why_incomplete for one in objects if one.final.why_incomplete]
 
 
-def states_by_place(trial: Trial) -> Mapping[Place, Sequence[ReplicaState]]:
+def states_by_key(trial: Trial) -> Mapping[Place, Sequence[ReplicaState]]:
     """What nodes held in the end, by object."""
     states: dict[Place, list[ReplicaState]] = defaultdict(list)
     for state in trial.final:
@@ -184,9 +184,9 @@ def states_by_place(trial: Trial) -> Mapping[Place, Sequence[ReplicaState]]:
     return states
 
 
-def ending(
+def final_state_of(
     place: Place, states: Sequence[ReplicaState], placement: Placement | None, n: int
-) -> Ending:
+) -> FinalState:
     """Compare what the `n` primaries of a key held. `placement` is None if it was not recorded."""
     if placement is None:
         primaries = [state for state in states if state.primary]
@@ -195,10 +195,12 @@ def ending(
         primaries = [state for state in states if state.node in placement.primaries]
         absent = sorted(set(placement.primaries) - {state.node for state in primaries})
     values = dict.fromkeys(value for state in primaries for value in state.values)
-    return Ending(
+    return FinalState(
         values=tuple(values),
         tombstones=max((_tombstones(state) for state in primaries), default=0),
-        missing=f"{at(place)} could not be read from {', '.join(absent)}" if absent else "",
+        why_incomplete=f"{key_path(place)} could not be read from {', '.join(absent)}"
+        if absent
+        else "",
         # A value may expire between two dumps of the same state.
         is_equal=min(len({*map(_tag, primaries)}), len({one.digest for one in primaries})) <= 1,
         is_hinted=any(state.hinted_for for state in states),

@@ -7,7 +7,7 @@ from chaos.checkers.recordings.recording import Sample
 
 
 @dataclass(slots=True, kw_only=True)
-class Life:
+class ProcessSamples:
     """One process: when it was sampled, and its figures each time."""
 
     node: str
@@ -15,27 +15,27 @@ class Life:
     figures: list[Mapping[str, float]] = field(default_factory=list)
 
 
-def lives(samples: Iterable[Sample]) -> list[Life]:
+def samples_by_process(samples: Iterable[Sample]) -> list[ProcessSamples]:
     """All processes of all nodes, in the order of their first sample."""
-    newest: dict[str, Life] = {}
-    found: list[Life] = []
+    newest: dict[str, ProcessSamples] = {}
+    found: list[ProcessSamples] = []
     for sample in samples:
         for node, figures in sorted(sample.nodes.items()):
             life = newest.get(node)
-            if life is None or is_another(life.figures[-1], figures):
-                life = newest[node] = Life(node=node)
+            if life is None or is_other_process(life.figures[-1], figures):
+                life = newest[node] = ProcessSamples(node=node)
                 found.append(life)
             life.at_s.append(sample.at_s)
             life.figures.append(figures)
     return found
 
 
-def is_another(earlier: Mapping[str, float], later: Mapping[str, float]) -> bool:
+def is_other_process(earlier: Mapping[str, float], later: Mapping[str, float]) -> bool:
     """Whether two samples of a node are of different processes."""
     return earlier.get("os_pid") != later.get("os_pid")
 
 
-def grown(life: Life, names: Sequence[str]) -> list[tuple[float, float, float]]:
+def counter_growth(life: ProcessSamples, names: Sequence[str]) -> list[tuple[float, float, float]]:
     """How much the counters grew between consecutive samples: from, until, growth."""
     sums = [sum(figures.get(name, 0.0) for name in names) for figures in life.figures]
     return [(life.at_s[i], life.at_s[i + 1], sums[i + 1] - sums[i]) for i in range(len(sums) - 1)]

@@ -17,14 +17,14 @@ CONFIDENCE_PERCENT: Final = 95
 _Z: Final = NormalDist().inv_cdf(0.5 + CONFIDENCE_PERCENT / 200)
 
 
-class Share(NamedTuple):
+class Proportion(NamedTuple):
     """A percentage and its confidence interval."""
 
     percent: float
     interval: tuple[float, float]
 
 
-def share_of(outcomes: Iterable[tuple[Hashable, bool]]) -> Share:
+def estimate_proportion(outcomes: Iterable[tuple[Hashable, bool]]) -> Proportion:
     """The percentage of true outcomes among (key, outcome) pairs, with its confidence interval.
 
     With fewer than two keys, the interval is 0 to 100 %.
@@ -36,7 +36,7 @@ def share_of(outcomes: Iterable[tuple[Hashable, bool]]) -> Share:
     count, keys = totals.total(), len(totals)
     share = hits.total() / count if count else 0.0
     if keys < 2:
-        return Share(100 * share, (0.0, 100.0))
+        return Proportion(100 * share, (0.0, 100.0))
     quantile = _student_t_quantile(keys - 1)
     # Keys that were not sampled may behave differently, even if the sample shows no variance.
     # `unseen` is an upper bound for their fraction.
@@ -51,7 +51,7 @@ def share_of(outcomes: Iterable[tuple[Hashable, bool]]) -> Share:
         half_step = 0.5 / effective  # the correction for continuity
         low = min(low, wilson_interval(max(0.0, share - half_step), effective, quantile)[0])
         high = max(high, wilson_interval(min(1.0, share + half_step), effective, quantile)[1])
-    return Share(100 * share, (100 * low, 100 * high))
+    return Proportion(100 * share, (100 * low, 100 * high))
 
 
 def _student_t_quantile(degrees: int) -> float:

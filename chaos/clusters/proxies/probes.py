@@ -474,7 +474,7 @@ async def _see(primitive: Primitive, scratch: EchoServer) -> Probe:
         seen = await observe(scratch, primitive.broken, patience_s)
     passed = primitive.fits(seen)
     said = f"as expected: {seen}" if passed else f"expected {primitive.expected}; seen {seen}"
-    return Probe(name=primitive.name, passed=passed, said=said)
+    return Probe(name=primitive.name, passed=passed, description=said)
 
 
 async def _see_latency(scratch: EchoServer) -> Probe:
@@ -494,7 +494,8 @@ def _at_least(name: str, took_s: float, least_s: float, told: str) -> Probe:
     return Probe(
         name=name,
         passed=took_s >= least_s,
-        said=f"{told}: took {took_s * 1000:.0f} ms, expected at least {least_s * 1000:.0f} ms",
+        description=f"{told}: took {took_s * 1000:.0f} ms, expected at least {least_s * 1000:.0f}"
+        " ms",
     )
 
 

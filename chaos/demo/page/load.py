@@ -13,7 +13,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from chaos.checkers.predictions.availability import READ, is_answered
+from chaos.checkers.predictions.availability import READ, can_be_answered
 from chaos.checkers.recordings.modes import ConsistencyMode, N
 from chaos.checkers.recordings.recording import Placement
 from chaos.clusters.control import ClusterControl
@@ -158,7 +158,9 @@ class Load:
         bucket = (await self._watch.client(node)).bucket(BUCKET)
         mode = ConsistencyMode(n=self._n, r=self._r, w=self._w, sloppy=kind == "sloppy")
         key, action = clients.next_request(side)
-        predicted = not is_answered(self._placements[key], mode, action, node, situation.reaches)
+        predicted = not can_be_answered(
+            self._placements[key], mode, action, node, situation.reaches
+        )
         refused = stale = False
         try:
             if action == READ:

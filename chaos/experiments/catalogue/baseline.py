@@ -6,11 +6,11 @@ from chaos.checkers.findings import Finding, Measurement, Table, observe
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Action, Trial
 from chaos.experiments.experiment import Experiment, all_trials
-from chaos.experiments.measurements.availability import quantile_ms
+from chaos.experiments.measurements.availability import latency_quantile_ms
 from chaos.experiments.trial.plan import TrialPlan, in_each
-from chaos.report.times import percent_ok
-from chaos.workloads.bulk import Bulk
-from chaos.workloads.claims import Claims
+from chaos.report.times import percent_answered
+from chaos.workloads.bulk import ManyWrites
+from chaos.workloads.claims import NameClaims
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 
@@ -20,7 +20,7 @@ MESH, DIRECT = "mesh", "direct"
 @all_trials
 def measure_proxy_costs(trials: Sequence[Trial]) -> Iterator[Finding]:
     """What was answered, and how soon, with the proxies and without them."""
-    answered = {trial.name: percent_ok(trial.operations) for trial in trials}
+    answered = {trial.name: percent_answered(trial.operations) for trial in trials}
     for name, share in answered.items():
         yield Measurement("requests_answered_percent", share, 100.0, 0.5, name)
 
@@ -29,7 +29,7 @@ def measure_proxy_costs(trials: Sequence[Trial]) -> Iterator[Finding]:
             t.name: [o for o in t.operations if o.action is action and not o.note] for t in trials
         }
         names = {"with_proxies_ms": MESH, "without_ms": DIRECT}
-        return {column: quantile_ms(timed[name], share) for column, name in names.items()}
+        return {column: latency_quantile_ms(timed[name], share) for column, name in names.items()}
 
     yield observe(
         "In each trial, {answered_percent} or more of requests were answered. The median write took"
@@ -71,10 +71,10 @@ class Baseline(Experiment):
         load = (
             *in_each([SLOPPY], Registers, 100, keys=50),
             *in_each([SLOPPY], SetAdd, 10, keys=5),
-            *in_each([SLOPPY], Claims, 20),
+            *in_each([SLOPPY], NameClaims, 20),
         )
         # A store that loses one write in some hundred is found only with thousands of writes.
-        bulk = in_each([SLOPPY], Bulk, 5)
+        bulk = in_each([SLOPPY], ManyWrites, 5)
         return tuple(
             TrialPlan(
                 name=name,

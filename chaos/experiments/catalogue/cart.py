@@ -3,22 +3,22 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, Lanes, measure, observe
+from chaos.checkers.findings import Finding, RequestDiagram, measure, observe
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import broken
-from chaos.checkers.support.messages import at, told
-from chaos.checkers.support.objects import by_object
+from chaos.checkers.recordings.windows import fault_window
+from chaos.checkers.support.messages import key_path
+from chaos.checkers.support.objects import group_by_key
 from chaos.experiments.catalogue.halves import plan_half_split
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.additions import called, left, lost_figure
-from chaos.experiments.measurements.availability import availability
-from chaos.experiments.measurements.cart_returns import Return, returns
+from chaos.experiments.measurements.additions import describe_mode, final_values, measure_loss
+from chaos.experiments.measurements.availability import measure_availability
+from chaos.experiments.measurements.cart_returns import ReturnedItem, explain_returns
 from chaos.experiments.trial.plan import TrialPlan, in_each
 from chaos.faults.links import preferred
 from chaos.report.words import percent
-from chaos.workloads.cart import Cart
+from chaos.workloads.cart import ShoppingCarts
 from chaos.workloads.elements import cart_outcome
 
 LAST: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
@@ -39,7 +39,7 @@ _OBSERVED: Final = (
 )
 
 
-class Carts(NamedTuple):
+class CartTotals(NamedTuple):
     """All carts of one mode.
 
     Attributes:
@@ -52,14 +52,14 @@ class Carts(NamedTuple):
     lost: list[Breach]
     removed: int
     back: int
-    returned: list[Return]
+    returned: list[ReturnedItem]
 
 
-Found = Mapping[ConsistencyMode, Carts]
+Found = Mapping[ConsistencyMode, CartTotals]
 
 
 @each_trial
-def what_became_of_items(trial: Trial) -> Iterator[Finding]:
+def check_cart_items(trial: Trial) -> Iterator[Finding]:
     """Items that were lost, and items that came back."""
     found = {mode: _carts(trial, mode) for mode in trial.head.modes}
     kept = [carts for mode, carts in found.items() if mode.conflicts is Conflicts.SIBLINGS]
@@ -67,19 +67,19 @@ def what_became_of_items(trial: Trial) -> Iterator[Finding]:
     yield KEPT.judge(trial, sum(carts.added for carts in kept), breaches=lost)
     back, removed = [one for of in kept for one in of.returned], sum(of.removed for of in kept)
     breaches = [
-        Breach(f"item {one.item} is back after {told(one.removal)}", (one.removal.index,))
+        Breach(f"item {one.item} is back after {one.removal.label}", (one.removal.index,))
         for one in back
-        if one.keeper is None
+        if one.concurrent_write is None
     ]
     yield EXPLAINED.judge(trial, removed, {"came_back": len(back)}, breaches=breaches)
     for mode, of in found.items():
-        name, lost_percent = called(mode), percent(len(of.lost), of.added)
-        yield lost_figure("items_lost_percent", name, mode, lost_percent)
+        name, lost_percent = describe_mode(mode), percent(len(of.lost), of.added)
+        yield measure_loss("items_lost_percent", name, mode, lost_percent)
         yield from measure(name, removed_items_that_came_back_percent=percent(of.back, of.removed))
         if mode != STRICT:
             counts = {"added": of.added, "lost": len(of.lost), "removed": of.removed}
             yield observe(_OBSERVED, mode=name, back=of.back, **counts)
-    yield from (*availability([trial]), *_lanes(trial, found))
+    yield from (*measure_availability([trial]), *_lanes(trial, found))
 
 
 class CartSplit(Experiment):
@@ -102,22 +102,24 @@ class CartSplit(Experiment):
         " With a strict quorum a request is refused if its side has too few primaries. Last write"
         " wins answers everything and loses what one side put in."
     )
-    expect = (what_became_of_items,)
+    expect = (check_cart_items,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        load = in_each((SLOPPY, STRICT, LAST), Cart, RATE_HZ, at_random=True, keys=8)
+        load = in_each((SLOPPY, STRICT, LAST), ShoppingCarts, RATE_HZ, at_random=True, keys=8)
         return (plan_half_split(preferred(cuts), load, 5),)
 
 
-def _carts(trial: Trial, mode: ConsistencyMode) -> Carts:
+def _carts(trial: Trial, mode: ConsistencyMode) -> CartTotals:
     own = [operation for operation in trial.operations if operation.mode == mode.name]
-    objects = by_object(own)
-    values = {place: left(trial, place, mode.conflicts) for place in objects}
+    objects = group_by_key(own)
+    values = {place: final_values(trial, place, mode.conflicts) for place in objects}
     outcomes = {place: cart_outcome(objects[place], values[place]) for place in objects}
-    return Carts(
+    return CartTotals(
         added=sum(len(one.added) for one in outcomes.values()),
         lost=[
-            Breach(f"item {item} of {at(place)} is gone, though nobody took it out", (), place)
+            Breach(
+                f"item {item} of {key_path(place)} is gone, though nobody took it out", (), place
+            )
             for place, one in outcomes.items()
             for item in sorted(one.lost, key=int)
         ],
@@ -126,31 +128,33 @@ def _carts(trial: Trial, mode: ConsistencyMode) -> Carts:
         returned=[
             one
             for place in (objects if mode.conflicts is Conflicts.SIBLINGS else ())
-            for one in returns(objects[place], values[place], outcomes[place].returned)
+            for one in explain_returns(objects[place], values[place], outcomes[place].returned)
         ],
     )
 
 
-def _is_across(trial: Trial, one: Return) -> bool:
+def _is_across(trial: Trial, one: ReturnedItem) -> bool:
     """Whether it was removed on one side of the split and kept on the other."""
-    is_apart = one.keeper is not None and one.keeper.side != one.removal.side
+    is_apart = one.concurrent_write is not None and one.concurrent_write.side != one.removal.side
     return is_apart and _is_in_split(trial, one.removal)
 
 
 def _is_in_split(trial: Trial, write: Operation | None) -> bool:
-    window = broken(trial)
+    window = fault_window(trial)
     return bool(write and window and window.from_s <= write.invoked_s < window.until_s)
 
 
-def _lanes(trial: Trial, found: Found) -> Iterator[Lanes]:
+def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
     """One return across the split, if possible with both writes made during it."""
     by_index = {operation.index: operation for operation in trial.operations}
-    for one in sorted(found[SLOPPY].returned, key=lambda one: not _is_in_split(trial, one.keeper)):
-        removal, keeper, joined = one.removal, one.keeper, one.joined
+    for one in sorted(
+        found[SLOPPY].returned, key=lambda one: not _is_in_split(trial, one.concurrent_write)
+    ):
+        removal, keeper, joined = one.removal, one.concurrent_write, one.merging_read
         if keeper is None or joined is None or not _is_across(trial, one):
             continue
         read = [by_index[op.based_on] for op in (removal, keeper) if op.based_on is not None]
-        yield Lanes(
+        yield RequestDiagram(
             trial=trial.name,
             title=f"How item {one.item} came back into cart {removal.key}",
             description=f"{removal.client} took item {one.item} out (#{removal.index}), on side"

@@ -8,17 +8,17 @@ from typing import Final
 from chaos.checkers.findings import Finding, Measurement, observe
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.support.counters import rise
+from chaos.checkers.support.counters import counter_rise
 from chaos.clusters.host.waiting import until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements import tombstones
-from chaos.experiments.measurements.node_counters import none_held
+from chaos.experiments.measurements.node_counters import is_gauge_zero
 from chaos.experiments.measurements.tombstones import BURIED, FORGOTTEN, FORGOTTEN_S_MAX, MISSING
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
-from chaos.workloads.scripted_deletes import Doomed, Fate
+from chaos.workloads.scripted_deletes import KeyGroup, ScriptedDeletes
 
 ONE: Final = SLOPPY_ONE
 
@@ -33,19 +33,22 @@ SETTLING_S: Final = 2 * 1.1 * (3 * STRAGGLERS_S_MAX + 1.0)
 
 
 @each_trial
-def none_comes_back(trial: Trial) -> Iterator[Finding]:
+def check_deleted_keys(trial: Trial) -> Iterator[Finding]:
     """What reads of deleted keys showed, and when the tombstones were collected."""
-    after_s, expected = tombstones.forgotten_after_s(trial), len(tombstones.without_value(trial))
-    yield from tombstones.rules(trial)
+    after_s, expected = (
+        tombstones.collected_after_s(trial),
+        len(tombstones.keys_without_value(trial)),
+    )
+    yield from tombstones.check_deletes(trial)
     yield Measurement("from_the_healing_until_the_last_tombstone_was_gone_s", after_s)
-    yield Measurement("tombstones_collected", rise(trial, COLLECTED), predicted=expected)
+    yield Measurement("tombstones_collected", counter_rise(trial, COLLECTED), predicted=expected)
     yield Measurement("tombstones_kept_while_a_primary_was_dead", trial.head.figures.get(BURIED))
     took = "Tombstones were still left" if after_s is None else "The last tombstone was gone"
     yield observe(
         "{deleted:key} were deleted while a node was dead or cut off. {shown_again} of {reads:later"
         " read} showed a value that had to be gone. " + took + " {after_s} after the healing.",
-        deleted=len(tombstones.deleted_places(trial)),
-        shown_again=len(tombstones.shown_again(trial)),
+        deleted=len(tombstones.deleted_keys(trial)),
+        shown_again=len(tombstones.find_resurrections(trial)),
         reads=len(tombstones.reads_after_deletion(trial)),
         after_s=FORGOTTEN_S_MAX if after_s is None else after_s,
     )
@@ -74,7 +77,7 @@ class Deletes(Experiment):
         f" under way: here {SETTLING_S:.1f} s together. The collector runs about every five"
         " seconds."
     )
-    expect = (none_comes_back,)
+    expect = (check_deleted_keys,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         primary, alone, *others = Random(seed).sample(NODES, len(NODES))
@@ -100,7 +103,10 @@ class Deletes(Experiment):
 
     async def perform(self, stage: TrialContext) -> None:
         primary, alone = (str(stage.plan.parameters[name]) for name in ("primary", "alone"))
-        quorums, torn = [Doomed(STRICT), Doomed(SLOPPY)], Doomed(ONE, name=tombstones.TORN)
+        quorums, torn = (
+            [ScriptedDeletes(STRICT), ScriptedDeletes(SLOPPY)],
+            ScriptedDeletes(ONE, name=tombstones.TORN),
+        )
         await stage.prepare(*quorums, torn)
         reads = [Traffic(workload=each, rate_hz=40, clients=READERS) for each in quorums]
         async with stage.load(*reads):
@@ -116,25 +122,31 @@ class Deletes(Experiment):
                 await stage.wait_until_noticed()
                 await _tear(stage, torn, alone)
         stage.say("waiting until no tombstone is left")
-        if await until(lambda: none_held(stage, "tombstones_held"), within_s=FORGOTTEN_S_MAX):
+        if await until(lambda: is_gauge_zero(stage, "tombstones_held"), within_s=FORGOTTEN_S_MAX):
             stage.mark(FORGOTTEN)
         for each in quorums:
-            await each.write(stage.clients["script"], each.of(Fate.GONE)[:REVIVED], stage.rng)
+            await each.write(
+                stage.clients["script"], each.keys_in(KeyGroup.GONE)[:REVIVED], stage.rng
+            )
         for each in (*quorums, torn):
-            await each.look(stage.clients["everywhere"], each.keys)
+            await each.read_everywhere(stage.clients["everywhere"], each.keys)
 
 
-async def _change(stage: TrialContext, doomed: Doomed) -> None:
+async def _change(stage: TrialContext, doomed: ScriptedDeletes) -> None:
     """Delete and write the keys as their fates say."""
     script = stage.clients["script"]
     stage.say(f"deleting and writing, {doomed.mode.name}")
-    await doomed.delete(script, doomed.of(Fate.GONE, Fate.ANEW), stage.rng)
-    await doomed.write(script, doomed.of(Fate.ANEW, Fate.KEPT), stage.rng)
+    await doomed.delete(script, doomed.keys_in(KeyGroup.GONE, KeyGroup.ANEW), stage.rng)
+    await doomed.write(script, doomed.keys_in(KeyGroup.ANEW, KeyGroup.KEPT), stage.rng)
 
 
-async def _count_buried(stage: TrialContext, doomed: Sequence[Doomed], primary: str) -> None:
+async def _count_buried(
+    stage: TrialContext, doomed: Sequence[ScriptedDeletes], primary: str
+) -> None:
     """Count the deleted keys whose tombstone the living nodes still hold."""
-    places = {(str(d.mode.conflicts), d.bucket, key) for d in doomed for key in d.of(Fate.GONE)}
+    places = {
+        (str(d.mode.conflicts), d.bucket, key) for d in doomed for key in d.keys_in(KeyGroup.GONE)
+    }
     there = [node for node in stage.plan.nodes if node != primary]
     primaries = {place: stage.placements[place].primaries for place in places}
     states = await stage.observer.dump(there, sorted(places), primaries)
@@ -145,7 +157,7 @@ async def _count_buried(stage: TrialContext, doomed: Sequence[Doomed], primary: 
     stage.figures[MISSING] = len(places) - stage.figures[BURIED]
 
 
-async def _tear(stage: TrialContext, torn: Doomed, alone: str) -> None:
+async def _tear(stage: TrialContext, torn: ScriptedDeletes, alone: str) -> None:
     """Write keys on one side of a split, and delete them on the other."""
     stage.say(f"{alone} writes what the others delete")
     places = {key: (str(torn.mode.conflicts), torn.bucket, key) for key in torn.keys}

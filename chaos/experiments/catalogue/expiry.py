@@ -12,7 +12,7 @@ from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
-from chaos.workloads.expiring import Expiring
+from chaos.workloads.expiring import ExpiringValues
 
 WRONG, AWAY = NODES[0], NODES[-1]
 OFF_S: Final = 3600.0
@@ -21,7 +21,7 @@ ASKED: Final = Rule("the wrong clock was asked before and after an expiry")
 
 
 @each_trial
-def asked_in_time(trial: Trial) -> Iterator[Finding]:
+def check_wrong_clock_was_read(trial: Trial) -> Iterator[Finding]:
     """Without such reads, the rule on TTLs proves nothing about that clock."""
     notes = [op.note for op in trial.operations if op.outcome is Outcome.OK and op.node == WRONG]
     counts = {"reads_before": notes.count(EARLY), "reads_afterwards": notes.count(LATE)}
@@ -51,7 +51,7 @@ class Expiry(Experiment):
         " replaced is never shown again, and no replica holds it in the end."
     )
     predicted = "No figure is predicted; the rules decide."
-    expect = (asked_in_time,)
+    expect = (check_wrong_clock_was_read,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
@@ -59,7 +59,7 @@ class Expiry(Experiment):
                 name="away",
                 title=f"{WRONG} is an hour fast, {AWAY} is away",
                 own={WRONG: {"clock_offset_s": OFF_S}},
-                load=in_each([STRICT], Expiring, 20, keys=140),
+                load=in_each([STRICT], ExpiringValues, 20, keys=140),
                 faults=[ScheduledFault(Fault.of("kill", AWAY), lasts_s=4 * TTL_S)],
                 node={
                     "hinted_handoff": False,

@@ -9,17 +9,17 @@ from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.counters import HINTS_STORED, rise
-from chaos.checkers.support.spans import extent
+from chaos.checkers.support.counters import HINTS_STORED, counter_rise
+from chaos.checkers.support.spans import outer_span
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import all_up_s
-from chaos.experiments.measurements.moves import by_phase
+from chaos.experiments.measurements.availability import all_up_since_s
+from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.measurements.partitions import OPINIONS
 from chaos.experiments.trial.plan import TrialPlan, in_each
 from chaos.faults.links import PAST, CutKind
 from chaos.faults.schedule import ScheduledFault
-from chaos.report.times import percent_ok
+from chaos.report.times import percent_answered
 from chaos.workloads.registers import Registers
 
 MODES = (STRICT, SLOPPY)
@@ -46,14 +46,15 @@ CALM: Final = Rule("a flapping link causes no storm of dials, suspicions or hint
 
 
 @each_trial
-def no_storm(trial: Trial) -> Iterator[Finding]:
+def check_no_storm(trial: Trial) -> Iterator[Finding]:
     """Compare what the nodes did with what the cuts explain."""
     window = _flapping(trial)
     lasted_s = window.until_s - window.from_s
     links, cuts = len(trial.head.faults[0].targets), len(trial.head.faults)
-    writes = sum(operation.is_write for operation in window.of(trial))
+    writes = sum(operation.is_write for operation in window.select(trial))
     dials, changes, hints = (
-        rise(trial, names, *window) for names in (("peer_dials_total",), OPINIONS, HINTS_STORED)
+        counter_rise(trial, names, *window)
+        for names in (("peer_dials_total",), OPINIONS, HINTS_STORED)
     )
     counts = {"dials": dials, "changes": changes, "hints": hints}
     limits = {
@@ -71,22 +72,22 @@ def no_storm(trial: Trial) -> Iterator[Finding]:
         hints_stored_for_each_write=hints / max(writes, 1),
         hints_stored_hz=hints / lasted_s,
     )
-    afterwards = percent_ok(Window(window.until_s, trial.head.duration_s).of(trial))
+    afterwards = percent_answered(Window(window.until_s, trial.head.duration_s).select(trial))
     yield Measurement("answered_once_all_nodes_saw_each_other_again_percent", afterwards, 100, 1)
     yield observe(
         "Links {how} {cuts:time} in {lasted_s}: {answered_percent} of requests were answered, with"
         " {dials:dial}, {changes:change} between up and down, and {hints:hint}.",
         how=PAST[CutKind(trial.head.cut)],
         lasted_s=lasted_s,
-        answered_percent=percent_ok(window.of(trial)),
+        answered_percent=percent_answered(window.select(trial)),
         **counts,
     )
 
 
 def _flapping(trial: Trial) -> Window:
     """From the first cut until all nodes saw each other again after the last."""
-    from_s, healed_s = trial.head.faults[0].began.from_s, extent(trial.head.faults[-1]).until_s
-    return Window(from_s, all_up_s(trial, healed_s + _DIALLED_S) or healed_s)
+    from_s, healed_s = trial.head.faults[0].began.from_s, outer_span(trial.head.faults[-1]).until_s
+    return Window(from_s, all_up_since_s(trial, healed_s + _DIALLED_S) or healed_s)
 
 
 def _flaps(kind: CutKind, rng: Random) -> Iterator[ScheduledFault]:
@@ -97,7 +98,7 @@ def _flaps(kind: CutKind, rng: Random) -> Iterator[ScheduledFault]:
         at_s += _CHANGE_S + lasts_s + rng.uniform(LEAST_S, MOST_S)
 
 
-class Flapping(Experiment):
+class FlappingNetwork(Experiment):
     """The network between two halves comes and goes."""
 
     id = "E21"
@@ -117,7 +118,7 @@ class Flapping(Experiment):
         " acknowledged write is lost, siblings are exact, and replicas converge."
     )
     predicted = "Afterwards every request is answered."
-    expect = (no_storm, by_phase)
+    expect = (check_no_storm, measure_phases)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(

@@ -10,15 +10,19 @@ from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, ConsistencyMode
 from chaos.checkers.recordings.recording import Outcome, Placement, RecordedFault, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.objects import placements
-from chaos.checkers.support.spans import core
+from chaos.checkers.support.objects import placements_by_key
+from chaos.checkers.support.spans import inner_span
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import ACTIONS, all_up_s, as_the_ring_says
-from chaos.experiments.measurements.moves import by_phase
+from chaos.experiments.measurements.availability import (
+    ACTIONS,
+    all_up_since_s,
+    check_predicted_availability,
+)
+from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import after_detection
-from chaos.report.times import percent_ok
+from chaos.report.times import percent_answered
 from chaos.report.words import percent
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
@@ -41,7 +45,7 @@ TAKEN_IN: Final = Rule("a node that resumes is seen as up again")
 
 
 @each_trial
-def in_the_first_second(trial: Trial) -> Iterator[Finding]:
+def measure_first_second(trial: Trial) -> Iterator[Finding]:
     """Before the node is suspected, only requests that do not need it are answered."""
     [pause] = trial.head.faults
     first = Window(pause.began.until_s, pause.began.until_s + FORGIVEN_S)
@@ -54,11 +58,11 @@ def in_the_first_second(trial: Trial) -> Iterator[Finding]:
 
 
 @each_trial
-def what_comes_late(trial: Trial) -> Iterator[Finding]:
+def measure_late_writes(trial: Trial) -> Iterator[Finding]:
     """Writes that got no answer during the pause, and appeared only after it."""
     [pause] = trial.head.faults
-    paused = Window(pause.began.from_s, core(pause).until_s)
-    unheard = [op for op in paused.of(trial) if op.is_write and op.outcome is Outcome.INFO]
+    paused = Window(pause.began.from_s, inner_span(pause).until_s)
+    unheard = [op for op in paused.select(trial) if op.is_write and op.outcome is Outcome.INFO]
     seen = {value.text for state in trial.final for value in state.values}
     seen |= {text for op in trial.operations for text in op.shown or ()}
     seen -= {t for op in trial.operations if op.returned_s < paused.until_s for t in op.shown or ()}
@@ -72,11 +76,11 @@ def what_comes_late(trial: Trial) -> Iterator[Finding]:
 
 
 @each_trial
-def taken_in_again(trial: Trial) -> Iterator[Finding]:
+def check_seen_up_again(trial: Trial) -> Iterator[Finding]:
     """All nodes see each other as up soon after the pause."""
     [pause] = trial.head.faults
-    resumed_s = core(pause).until_s
-    up_s = all_up_s(trial, resumed_s)
+    resumed_s = inner_span(pause).until_s
+    up_s = all_up_since_s(trial, resumed_s)
     after_s = None if up_s is None else up_s - resumed_s
     numbers = {"all_up_after_s": after_s, "limit_s": TAKEN_IN_S_MAX}
     holds = after_s is not None and after_s <= TAKEN_IN_S_MAX
@@ -88,24 +92,28 @@ def taken_in_again(trial: Trial) -> Iterator[Finding]:
 def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) -> Measurement:
     """What the other nodes answered before they could suspect it, and what was possible."""
     [frozen], modes = pause.targets, {mode.name: mode for mode in trial.head.modes}
-    asked = [op for op in window.of(trial) if op.node != frozen and op.action in ACTIONS[action]]
+    asked = [
+        op for op in window.select(trial) if op.node != frozen and op.action in ACTIONS[action]
+    ]
     possible = sum(
-        is_written_without(frozen, placements(trial)[op.place], modes[op.mode], op.node)
+        can_write_without(frozen, placements_by_key(trial)[op.place], modes[op.mode], op.node)
         if op.is_write
-        else is_read_without(frozen, placements(trial)[op.place], modes[op.mode])
+        else can_read_without(frozen, placements_by_key(trial)[op.place], modes[op.mode])
         for op in asked
     )
     name = f"{action}s_answered_in_the_first_second_percent"
     predicted = percent(possible, len(asked))
-    return Measurement(name, percent_ok(asked), predicted, tolerance=6.0, group="by other nodes")
+    return Measurement(
+        name, percent_answered(asked), predicted, tolerance=6.0, group="by other nodes"
+    )
 
 
-def is_read_without(frozen: str, where: Placement, mode: ConsistencyMode) -> bool:
+def can_read_without(frozen: str, where: Placement, mode: ConsistencyMode) -> bool:
     """Whether a read meets R while one node is frozen and not yet suspected."""
     return sum(primary != frozen for primary in where.primaries) >= mode.r
 
 
-def is_written_without(frozen: str, where: Placement, mode: ConsistencyMode, node: str) -> bool:
+def can_write_without(frozen: str, where: Placement, mode: ConsistencyMode, node: str) -> bool:
     """Whether a write meets W then. Its coordinator replaces a silent primary if it is sloppy."""
     coordinator = node if node in where.primaries else where.primaries[0]
     if coordinator == frozen:
@@ -134,11 +142,11 @@ class FrozenNode(Experiment):
         " nodes. The paused node answers nothing."
     )
     expect = (
-        partial(as_the_ring_says, tail_s=PATIENCE_S),
-        in_the_first_second,
-        what_comes_late,
-        taken_in_again,
-        by_phase,
+        partial(check_predicted_availability, tail_s=PATIENCE_S),
+        measure_first_second,
+        measure_late_writes,
+        check_seen_up_again,
+        measure_phases,
     )
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:

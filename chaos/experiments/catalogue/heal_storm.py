@@ -7,24 +7,24 @@ from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window, quiet
-from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, hints_held, rise
+from chaos.checkers.recordings.windows import Window, fault_free_window
+from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_rise, hints_held
 from chaos.clusters.host.waiting import until
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import (
     TAIL_S,
-    availability,
+    blame_unanswered,
+    latency_quantile_ms,
     load_end_s,
-    quantile_ms,
-    unanswered,
+    measure_availability,
 )
-from chaos.experiments.measurements.moves import by_phase
-from chaos.experiments.measurements.node_counters import none_held
+from chaos.experiments.measurements.moves import measure_phases
+from chaos.experiments.measurements.node_counters import is_gauge_zero
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.faults.links import CutKind
-from chaos.report.times import percent_ok
+from chaos.report.times import percent_answered
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import PRELOAD
 
@@ -49,17 +49,17 @@ DRAINED: Final = Rule("hints are delivered under load", "hint", needs_cases=True
 
 
 @each_trial
-def clients_are_served(trial: Trial) -> Iterator[Finding]:
+def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
     """What clients saw in the first seconds after the split, compared with the time before."""
     healed_s = trial.head.mark_s("healed") or 0.0
-    storm = [*Window(healed_s, min(healed_s + STORM_S, load_end_s(trial) - TAIL_S)).of(trial)]
-    calm = [op for op in quiet(trial).of(trial) if op.note != PRELOAD]
-    before_ms, after_ms = quantile_ms(calm, 0.99), quantile_ms(storm, 0.99)
+    storm = [*Window(healed_s, min(healed_s + STORM_S, load_end_s(trial) - TAIL_S)).select(trial)]
+    calm = [op for op in fault_free_window(trial).select(trial) if op.note != PRELOAD]
+    before_ms, after_ms = latency_quantile_ms(calm, 0.99), latency_quantile_ms(storm, 0.99)
     times = after_ms / before_ms if before_ms and after_ms else None
-    numbers = {"answered_percent": percent_ok(storm)}
-    yield SERVED.judge(trial, len(storm), numbers, breaches=unanswered(storm, ANSWERED_MIN))
+    numbers = {"answered_percent": percent_answered(storm)}
+    yield SERVED.judge(trial, len(storm), numbers, breaches=blame_unanswered(storm, ANSWERED_MIN))
     yield from measure(p99_before_the_split_ms=before_ms, p99_after_the_split_ms=after_ms)
-    yield from (Measurement("ratio_of_the_p99s", times), *availability([trial]))
+    yield from (Measurement("ratio_of_the_p99s", times), *measure_availability([trial]))
     yield observe(
         "{answered_percent} of {requests:request} after the healing were answered. Their p99 was"
         " {p99_after_the_split_ms}, and {p99_before_the_split_ms} before the split.",
@@ -69,7 +69,7 @@ def clients_are_served(trial: Trial) -> Iterator[Finding]:
 
 
 @each_trial
-def hints_drain(trial: Trial) -> Iterator[Finding]:
+def check_hints_drain(trial: Trial) -> Iterator[Finding]:
     """How fast hints and anti-entropy repaired the replicas while clients went on."""
     healed_s, end_s = trial.head.mark_s("healed") or 0.0, load_end_s(trial)
     whole = [one for one in trial.samples if len(one.nodes) == len(trial.head.nodes)]
@@ -84,7 +84,10 @@ def hints_drain(trial: Trial) -> Iterator[Finding]:
     numbers = {"left": held_at(healed_s + took_s + 1e-6), "after_s": took_s}
     yield DRAINED.judge(trial, int(held), numbers, holds=after_s is not None)
     seconds = [Window(healed_s + n, healed_s + n + 1) for n in range(int(end_s - healed_s))]
-    most = max((rise(trial, (*HINTS_DELIVERED, *MENDED), *one) for one in seconds), default=0.0)
+    most = max(
+        (counter_rise(trial, (*HINTS_DELIVERED, *KEYS_REPAIRED), *one) for one in seconds),
+        default=0.0,
+    )
     yield from measure(hints_held_at_the_healing=held, until_they_were_delivered_s=after_s)
     yield Measurement("most_keys_repaired_in_a_second", most)
     yield observe(
@@ -115,7 +118,7 @@ class HealStorm(Experiment):
         f"On an idle machine, the 99th percentile is at most {TIMES_PROMISED:g} times what it was"
         " before the split."
     )
-    expect = (clients_are_served, hints_drain, by_phase)
+    expect = (check_clients_are_served, check_hints_drain, measure_phases)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         plan = TrialPlan(
@@ -136,5 +139,7 @@ class HealStorm(Experiment):
                 await stage.wait_until_noticed()
                 await stage.last(CUT_S, "both sides write, and keep hints for the other")
             await stage.last(STORM_S + 0.5, "the split is healed, and replicas are repaired")
-            await until(lambda: none_held(stage, "hints_held"), within_s=DRAINED_S_MAX - STORM_S)
+            await until(
+                lambda: is_gauge_zero(stage, "hints_held"), within_s=DRAINED_S_MAX - STORM_S
+            )
             await stage.last(1.5, "hints are delivered, and clients go on")

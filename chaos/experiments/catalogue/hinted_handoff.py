@@ -7,19 +7,25 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Rule
-from chaos.checkers.predictions.availability import without
+from chaos.checkers.predictions.availability import reach_without_nodes
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import RecordedFault, Trial
-from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, READ_REPAIRS, hints_held, rise
-from chaos.checkers.support.missed_writes import acknowledged
-from chaos.checkers.support.objects import Place, placements
+from chaos.checkers.support.counters import (
+    HINTS_DELIVERED,
+    KEYS_REPAIRED,
+    READ_REPAIRS,
+    counter_rise,
+    hints_held,
+)
+from chaos.checkers.support.missed_writes import acknowledged_writes
+from chaos.checkers.support.objects import Place, placements_by_key
 from chaos.clusters.host.waiting import until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import (
-    asked_everywhere,
-    availability,
+    check_all_sides_asked,
+    measure_availability,
 )
-from chaos.experiments.measurements.node_counters import held, none_held
+from chaos.experiments.measurements.node_counters import is_gauge_zero, read_gauge
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
 from chaos.faults.fault import Fault
@@ -40,7 +46,7 @@ AT_ONCE: Final = Rule("a node delivers its hints while another holder is down")
 
 
 @each_trial
-def hints_suffice(trial: Trial) -> Iterator[Finding]:
+def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     """What became of the hints for the dead primary, and of those on the node that crashed."""
     hang, primary, crash = trial.head.faults
     [dead], [holder] = primary.targets, crash.targets
@@ -49,9 +55,12 @@ def hints_suffice(trial: Trial) -> Iterator[Finding]:
     kept, delivered = _kept_by(trial, crash)
     expected, hints = len(_to_be_hinted(trial, hang)), trial.head.hints
     left, after_s = trial.head.figures.get(LEFT), trial.head.converged_after_s
-    rows = availability([trial], without([dead]))
-    yield from (*rows, asked_everywhere(trial, rows))
-    helped = {"by_anti_entropy": rise(trial, MENDED), "by_read_repair": rise(trial, READ_REPAIRS)}
+    rows = measure_availability([trial], reach_without_nodes([dead]))
+    yield from (*rows, check_all_sides_asked(trial, rows))
+    helped = {
+        "by_anti_entropy": counter_rise(trial, KEYS_REPAIRED),
+        "by_read_repair": counter_rise(trial, READ_REPAIRS),
+    }
     yield ALONE.judge(trial, numbers=helped, unknown="others helped" * any(helped.values()))
     uncounted = "the hints that were left were not counted" if left is None else ""
     yield AT_ONCE.judge(trial, numbers={"undelivered": left}, holds=not left, unknown=uncounted)
@@ -102,7 +111,7 @@ class HintedHandoff(Experiment):
         "Once the nodes have detected the death, every request is answered. One hint is held for"
         " each key that has a primary on the dead node and was written meanwhile."
     )
-    expect = (hints_suffice,)
+    expect = (check_hints_suffice,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         primary = Random(seed).choice(NODES)
@@ -132,13 +141,13 @@ class HintedHandoff(Experiment):
             async with stage.load(traffic):
                 await stage.wait_until_noticed()
                 await stage.last(AWAY_S, f"{primary} is dead, stand-ins take its writes")
-            hints = await held(stage, "hints_held")
+            hints = await read_gauge(stage, "hints_held")
             holder = max(sorted(hints), key=lambda node: hints[node])
             async with stage.inject(Fault.of("kill", holder)):
                 stage.say(f"{holder} is dead with its {hints[holder]} hints; {primary} returns")
                 await away.aclose()
-                await until(lambda: none_held(stage, "hints_held"), within_s=DELIVERED_S_MAX)
-                stage.figures[LEFT] = sum((await held(stage, "hints_held")).values())
+                await until(lambda: is_gauge_zero(stage, "hints_held"), within_s=DELIVERED_S_MAX)
+                stage.figures[LEFT] = sum((await read_gauge(stage, "hints_held")).values())
 
 
 def _kept_by(trial: Trial, crash: RecordedFault) -> tuple[float, float]:
@@ -157,6 +166,8 @@ def _kept_by(trial: Trial, crash: RecordedFault) -> tuple[float, float]:
 
 def _to_be_hinted(trial: Trial, hang: RecordedFault) -> set[Place]:
     """The keys that have a primary on the hanging node and were written from then on."""
-    there = {key for key, one in placements(trial).items() if hang.targets[0] in one.primaries}
-    writes = acknowledged(trial.operations)
+    there = {
+        key for key, one in placements_by_key(trial).items() if hang.targets[0] in one.primaries
+    }
+    writes = acknowledged_writes(trial.operations)
     return there & {write.place for write in writes if write.invoked_s > hang.began.until_s}

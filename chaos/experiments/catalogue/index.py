@@ -11,21 +11,21 @@ from chaos.experiments.catalogue.baseline import Baseline
 from chaos.experiments.catalogue.cart import CartSplit
 from chaos.experiments.catalogue.deletes import Deletes
 from chaos.experiments.catalogue.expiry import Expiry
-from chaos.experiments.catalogue.flapping import Flapping
+from chaos.experiments.catalogue.flapping import FlappingNetwork
 from chaos.experiments.catalogue.frozen_node import FrozenNode
 from chaos.experiments.catalogue.heal_storm import HealStorm
 from chaos.experiments.catalogue.hinted_handoff import HintedHandoff
 from chaos.experiments.catalogue.isolate_one import IsolateOne
 from chaos.experiments.catalogue.kill_storm import KillStorm
-from chaos.experiments.catalogue.leader import Leader
-from chaos.experiments.catalogue.linearizable import OneOrder
+from chaos.experiments.catalogue.leader import LeaderComparison
+from chaos.experiments.catalogue.linearizable import LinearizableExperiment
 from chaos.experiments.catalogue.lost_disk import LostDisk
 from chaos.experiments.catalogue.lost_memory import LostMemory
 from chaos.experiments.catalogue.lost_zone import LostZone
 from chaos.experiments.catalogue.matrix import Matrix
 from chaos.experiments.catalogue.no_global_majority import NoGlobalMajority
 from chaos.experiments.catalogue.one_way import OneWay
-from chaos.experiments.catalogue.partial import Partial
+from chaos.experiments.catalogue.partial import PartialSplit
 from chaos.experiments.catalogue.quorum_is_not_atomic import QuorumIsNotAtomic
 from chaos.experiments.catalogue.read_repair import ReadRepair
 from chaos.experiments.catalogue.regions import TwoRegions
@@ -40,8 +40,8 @@ from chaos.experiments.catalogue.token_bucket import TokenBucketCalls
 from chaos.experiments.catalogue.torn_streams import TornStreams
 from chaos.experiments.catalogue.wrong_clock import WrongClock
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.file_format import checked
-from chaos.experiments.from_file import experiment_of
+from chaos.experiments.file_format import validate_file
+from chaos.experiments.from_file import build_experiment
 from chaos.faults.links import CutKind
 
 
@@ -49,15 +49,15 @@ def _with_numpy() -> tuple[Experiment, ...]:
     """The experiments that need numpy, if it is installed. The rest can be simulated without it."""
     if "numpy" in missing():
         return ()
-    from chaos.experiments.catalogue.pbs import Pbs
+    from chaos.experiments.catalogue.pbs import StalenessPrediction
 
-    return (Pbs(),)
+    return (StalenessPrediction(),)
 
 
 def _from_file(number: str, name: str) -> Experiment:
     """An experiment that is a file of the kind that users write."""
     text = files(__package__).joinpath(f"{name}.toml").read_text(encoding="utf-8")
-    return experiment_of(checked(tomllib.loads(text)), name=name, number=number)
+    return build_experiment(validate_file(tomllib.loads(text)), name=name, number=number)
 
 
 EXPERIMENTS: Final[tuple[Experiment, ...]] = (
@@ -66,7 +66,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     IsolateOne(),
     NoGlobalMajority(),
     OneWay(),
-    Partial(),
+    PartialSplit(),
     SiblingsOrClocks(),
     CartSplit(),
     WrongClock(),
@@ -81,7 +81,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     *_with_numpy(),
     QuorumIsNotAtomic(),
     SlowReplica(),
-    Flapping(),
+    FlappingNetwork(),
     TornStreams(),
     HealStorm(),
     Soak(),
@@ -96,11 +96,11 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     _from_file("E36", "stalled-move"),
     _from_file("E37", "many-keys"),
     LostZone(),
-    Leader(),
+    LeaderComparison(),
     TwoRegions(),
     _from_file("E42", "contention"),
     SmallDisks(),
-    OneOrder(),
+    LinearizableExperiment(),
     TokenBucketCalls(),
     SickNode(),
     Matrix(),
@@ -126,7 +126,7 @@ SETS: Final[dict[str, ExperimentSet]] = {
 }
 
 
-def named(name: str) -> Sequence[Experiment]:
+def find_experiments(name: str) -> Sequence[Experiment]:
     """The experiments that a name, number or set stands for.
 
     Raises:

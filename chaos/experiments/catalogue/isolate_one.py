@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from chaos.checkers.rules.coverage import HINT, UNMET
 from chaos.experiments.catalogue.halves import MODES
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.availability import as_the_ring_says
-from chaos.experiments.measurements.partitions import soon_known, stale_by_side
+from chaos.experiments.measurements.availability import check_predicted_availability
+from chaos.experiments.measurements.partitions import measure_detection, measure_stale_reads
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
@@ -42,7 +42,7 @@ class IsolateOne(Experiment):
         " strict ones for its own keys."
     )
 
-    expect = (as_the_ring_says, soon_known, stale_by_side)
+    expect = (check_predicted_availability, measure_detection, measure_stale_reads)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(

@@ -9,18 +9,18 @@ from msgspec.structs import replace
 
 from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Breach, Rule
-from chaos.checkers.predictions.availability import without
+from chaos.checkers.predictions.availability import reach_without_nodes
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
-from chaos.checkers.support.missed_writes import acknowledged
-from chaos.checkers.support.spans import core, extent
+from chaos.checkers.support.missed_writes import acknowledged_writes
+from chaos.checkers.support.spans import inner_span, outer_span
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import asked_everywhere, availability
-from chaos.experiments.measurements.moves import by_phase
+from chaos.experiments.measurements.availability import check_all_sides_asked, measure_availability
+from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
-from chaos.report.times import percent_ok
+from chaos.report.times import percent_answered
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 
@@ -36,13 +36,17 @@ RECOVERS: Final = Rule("every node that was killed serves again", "kill")
 
 
 @each_trial
-def all_come_back(trial: Trial) -> Iterator[Finding]:
+def check_restarts(trial: Trial) -> Iterator[Finding]:
     """How soon each node served again, and what the others answered meanwhile."""
-    kills, acked = trial.head.faults, len(acknowledged(trial.operations))
+    kills, acked = trial.head.faults, len(acknowledged_writes(trial.operations))
     back_s = [_back_after_s(kill) for kill in kills]
-    served = percent_ok(op for kill in kills[: len(NODES)] for op in _of_the_living(trial, kill))
+    served = percent_answered(
+        op for kill in kills[: len(NODES)] for op in _of_the_living(trial, kill)
+    )
     late = [
-        Breach(f"{kill.said} at {kill.began.from_s:.1f} s, served again after {after_s:.1f} s")
+        Breach(
+            f"{kill.description} at {kill.began.from_s:.1f} s, served again after {after_s:.1f} s"
+        )
         for kill, after_s in zip(kills, back_s, strict=True)
         if after_s > RECOVERS_S_MAX
     ]
@@ -61,18 +65,18 @@ def all_come_back(trial: Trial) -> Iterator[Finding]:
 
 
 @each_trial
-def while_two_are_dead(trial: Trial) -> Iterator[Finding]:
+def measure_with_two_dead(trial: Trial) -> Iterator[Finding]:
     """What the other three answered until the first was started again, beside the prediction."""
     pair = trial.head.faults[len(NODES) : len(NODES) + 2]
     dead = {node for kill in pair for node in kill.targets}
-    first = min(pair, key=lambda kill: core(kill).until_s)
+    first = min(pair, key=lambda kill: inner_span(kill).until_s)
     theirs = replace(
         trial,
         head=replace(trial.head, faults=(first,), sides={"all": NODES}),
         operations=tuple(op for op in trial.operations if op.node not in dead),
     )
-    rows = availability([theirs], without(dead))
-    yield from (*rows, asked_everywhere(trial, rows))
+    rows = measure_availability([theirs], reach_without_nodes(dead))
+    yield from (*rows, check_all_sides_asked(trial, rows))
 
 
 def _back_after_s(kill: RecordedFault) -> float:
@@ -82,10 +86,10 @@ def _back_after_s(kill: RecordedFault) -> float:
 
 def _of_the_living(trial: Trial, kill: RecordedFault) -> list[Operation]:
     """The requests that were sent to living nodes while this one was dead."""
-    dead = [(fault.targets, extent(fault)) for fault in trial.head.faults]
+    dead = [(fault.targets, outer_span(fault)) for fault in trial.head.faults]
     return [
         op
-        for op in extent(kill).of(trial)
+        for op in outer_span(kill).select(trial)
         if not any(op.node in nodes and a <= op.intended_s < b for nodes, (a, b) in dead)
     ]
 
@@ -111,7 +115,7 @@ class KillStorm(Experiment):
         "A dead node answers nothing. While two are dead, the others answer every sloppy request,"
         " and a strict one if two of the key's primaries are alive."
     )
-    expect = (while_two_are_dead, all_come_back, by_phase)
+    expect = (measure_with_two_dead, check_restarts, measure_phases)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         order = Random(seed).sample(NODES, len(NODES))

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Cost, Findings, collect_findings, observe
+from chaos.checkers.findings import FaultCost, Findings, collect_findings, observe
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import (
@@ -20,12 +20,12 @@ from chaos.checkers.recordings.recording import (
 )
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.rules import fault_effects, health, jobs, web_sessions
-from chaos.checkers.rules.staleness import read_checks
+from chaos.checkers.rules.staleness import check_reads
 from chaos.clusters.host.waiting import until
 from chaos.errors import ClusterError
 from chaos.experiments.catalogue.regions import REGION_NODES
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.availability import outage_s
+from chaos.experiments.measurements.availability import longest_outage_s
 from chaos.experiments.trial.context import NOTICED_S_MAX, TrialContext
 from chaos.experiments.trial.deployments.sentinel import SENTINELS, SERVERS
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan, in_each
@@ -52,8 +52,8 @@ FAULTS: Final = {
 PROMISED: Final = Rule("the costs were measured, and dynamo kept its promises", is_safety=True)
 
 
-class Contender(NamedTuple):
-    """A way to replicate. `never`: the costs that this store promises to be zero."""
+class ReplicationSetup(NamedTuple):
+    """A way to replicate. `zero_costs`: the costs that this store promises to be zero."""
 
     title: str
     setup: str
@@ -62,7 +62,7 @@ class Contender(NamedTuple):
     mode: ConsistencyMode = REDIS
     settings: Mapping[str, object] = {}
     parameters: Mapping[str, object] = {}
-    never: tuple[str, ...] = ()
+    zero_costs: tuple[str, ...] = ()
 
     @property
     def has_lists(self) -> bool:
@@ -70,15 +70,15 @@ class Contender(NamedTuple):
         return not self.mode.sloppy and self.store is not StoreKind.REGIONS
 
 
-CONTENDERS: Final = {
-    "redis": Contender(
+SETUPS: Final = {
+    "redis": ReplicationSetup(
         "Redis, defaults",
         "a primary, two asynchronous replicas, and three Sentinels for the failover",
         StoreKind.REDIS,
         (*SERVERS, *SENTINELS),
         replace(REDIS, r=1, w=1),
     ),
-    "redis-safe": Contender(
+    "redis-safe": ReplicationSetup(
         "Redis, safest",
         "the same, but each write waits for the disk and for one replica (WAIT 1)",
         StoreKind.REDIS,
@@ -92,33 +92,33 @@ CONTENDERS: Final = {
         },
         parameters={"wait": 1},
     ),
-    "strict": Contender(
+    "strict": ReplicationSetup(
         "dynamo, ordered",
         "three equal nodes, of which two must answer (the default)",
         StoreKind.CLUSTER,
         NODES[:3],
-        never=("lost", "stale", "locks_shared"),
+        zero_costs=("lost", "stale", "locks_shared"),
     ),
-    "loose": Contender(
+    "loose": ReplicationSetup(
         "dynamo, merging",
         "the same, but one node is enough, except for locks",
         StoreKind.CLUSTER,
         NODES[:3],
         LOOSE,
-        never=("lost", "locks_shared"),
+        zero_costs=("lost", "locks_shared"),
     ),
-    "regions": Contender(
+    "regions": ReplicationSetup(
         "dynamo, two regions",
         "two clusters with strict quorums, 40 ms apart; the fault hits all nodes of one",
         StoreKind.REGIONS,
         REGION_NODES,
         parameters={"claims": "eu"},
-        never=("lost", "locks_shared"),
+        zero_costs=("lost", "locks_shared"),
     ),
 }
 
 
-class Leader(Experiment):
+class LeaderComparison(Experiment):
     """What a leader costs, and what it saves."""
 
     id = "E40"
@@ -143,7 +143,7 @@ class Leader(Experiment):
         return tuple(
             TrialPlan(
                 name=f"{fault}-{name}",
-                title=f"{one.title}: the node in use is {said}",
+                title=f"{one.title}: the node in use is {text}",
                 store=one.store,
                 nodes=one.nodes,
                 node=one.settings,
@@ -161,8 +161,8 @@ class Leader(Experiment):
                 ),
                 expected_s=CALM_S + FAULT_S + AFTER_S + 10,
             )
-            for fault, said in FAULTS.items()
-            for name, one in CONTENDERS.items()
+            for fault, text in FAULTS.items()
+            for name, one in SETUPS.items()
         )
 
     async def perform(self, stage: TrialContext) -> None:
@@ -170,8 +170,8 @@ class Leader(Experiment):
         primary = await _primary(stage)
         async with stage.load(*traffics):
             await stage.last(CALM_S, "all is well")
-            async with stage.inject(_fault(stage.plan, primary)) as said:
-                await stage.last(FAULT_S, said)
+            async with stage.inject(_fault(stage.plan, primary)) as text:
+                await stage.last(FAULT_S, text)
             await stage.last(AFTER_S, "all is mended")
         if isinstance(queue := traffics[-1].workload, JobQueue):
             stage.say("emptying the queue")
@@ -179,9 +179,9 @@ class Leader(Experiment):
             await queue.drain(stage.clients[f"{FAR}1"])
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
-        measured = (fault_effects.probes_passed(trial), fault_effects.check(trial))
+        measured = (fault_effects.check_probes(trial), fault_effects.check(trial))
         is_ours = trial.head.store is not StoreKind.REDIS
-        counts = jobs.count(trial)
+        counts = jobs.count_jobs(trial)
         return (
             *measured,
             *([health.check(trial)] if is_ours else []),
@@ -190,7 +190,7 @@ class Leader(Experiment):
         )
 
     def conclude(self, recording: Recording) -> Findings:
-        return collect_findings([observe("{costs}"), *map(cost_of, recording.trials)])
+        return collect_findings([observe("{costs}"), *map(measure_cost, recording.trials)])
 
 
 def _clients(nodes: tuple[str, ...]) -> list[ClientPlan]:
@@ -229,7 +229,7 @@ def _fault(plan: TrialPlan, primary: str) -> Fault:
 # ---- concluding
 
 
-def cost_of(trial: Trial) -> Cost:
+def measure_cost(trial: Trial) -> FaultCost:
     """What the clients of one trial went through."""
     fault, _, contender = trial.name.partition("-")
     sent = [one for one in trial.operations if one.workload != jobs.QUEUE]
@@ -240,30 +240,30 @@ def cost_of(trial: Trial) -> Cost:
     holders = Counter(one.place for one in done if one.workload == "locks")
     broken_s = min(each.began.from_s for each in trial.head.faults)
     calm_s = [one.latency_s for one in sets if one.returned_s < broken_s]
-    return Cost(
-        store=CONTENDERS[contender].title,
+    return FaultCost(
+        store=SETUPS[contender].title,
         fault=FAULTS[fault],
-        near_outage_s=outage_s([one for one in sets if one.side == NEAR], loaded),
-        far_outage_s=outage_s([one for one in sets if one.side == FAR], loaded),
-        lost=len(web_sessions.lost(trial)),
-        writes=len(web_sessions.acknowledged(trial, Action.PUT)),
-        stale=sum(read.is_stale for read in read_checks(sent, trial.head.modes)),
+        near_outage_s=longest_outage_s([one for one in sets if one.side == NEAR], loaded),
+        far_outage_s=longest_outage_s([one for one in sets if one.side == FAR], loaded),
+        lost=len(web_sessions.find_lost_logins(trial)),
+        writes=len(web_sessions.acknowledged_requests(trial, Action.PUT)),
+        stale=sum(read.is_stale for read in check_reads(sent, trial.head.modes)),
         reads=len(reads),
         locks_shared=sum(count > 1 for count in holders.values()),
         locks=len(holders),
         set_ms=1000 * median(calm_s or [0.0]),
-        jobs=jobs.count(trial),
-        setup=CONTENDERS[contender].setup,
+        jobs=jobs.count_jobs(trial),
+        setup=SETUPS[contender].setup,
     )
 
 
 def _promised(trial: Trial) -> RuleOutcome:
     if not (trial.head.faults and trial.operations):
         return PROMISED.judge(trial, unknown="nothing was broken under load")
-    cost, never = cost_of(trial), CONTENDERS[trial.name.partition("-")[2]].never
+    cost, never = measure_cost(trial), SETUPS[trial.name.partition("-")[2]].zero_costs
     names = ("writes", "lost", "reads", "stale", "locks", "locks_shared")
     numbers = {name: getattr(cost, name) for name in names}
     unknown = [f"no {of} succeeded" for of in ("writes", "reads", "locks") if not numbers[of]]
-    unknown += web_sessions.unread(trial)
+    unknown += web_sessions.describe_unread_logins(trial)
     holds = not any(numbers[name] for name in never)
     return PROMISED.judge(trial, numbers=numbers, holds=holds, unknown=unknown)

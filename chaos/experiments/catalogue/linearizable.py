@@ -9,16 +9,16 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, observe
 from chaos.checkers.outcomes import Rule
-from chaos.checkers.recordings.commands import VERBS
+from chaos.checkers.recordings.commands import COMMANDS
 from chaos.checkers.recordings.recording import Outcome, Trial
-from chaos.checkers.recordings.windows import broken, sent_in
+from chaos.checkers.recordings.windows import fault_window, requests_in
 from chaos.checkers.rules import commands
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
 from chaos.faults.schedule import ScheduledFault
-from chaos.report.times import percent_ok
+from chaos.report.times import percent_answered
 from chaos.workloads.commands import NumberCommands
 from chaos.workloads.redis_clients import LINEARIZABLE, LOOSE
 
@@ -38,20 +38,22 @@ NO_ORDER: Final = Rule("the same search finds no order for the merging database"
 
 
 @each_trial
-def compared(trial: Trial) -> Iterator[Finding]:
+def compare_databases(trial: Trial) -> Iterator[Finding]:
     """A database that refuses everything is linearizable, and a search must be able to fail."""
-    sent = sent_in(trial, broken(trial))
+    sent = requests_in(trial, fault_window(trial))
     strict, loose = ([op for op in sent if op.mode == m.name] for m in (LINEARIZABLE, LOOSE))
-    never = ", ".join(sorted(VERBS - {op.note for op in strict if op.outcome is Outcome.OK}))
+    never = ", ".join(sorted(COMMANDS - {op.note for op in strict if op.outcome is Outcome.OK}))
     unknown = never and f"these never succeeded: {never}"
     yield SERVED.judge(
-        trial, len(strict), {"answered_percent": percent_ok(strict)}, unknown=unknown
+        trial, len(strict), {"answered_percent": percent_answered(strict)}, unknown=unknown
     )
-    results = [commands.search(own) for own in commands.histories(trial, [LOOSE.name]).values()]
-    wrong = [one.description for one in results if isinstance(one, commands.Unexplained)]
+    results = [
+        commands.search_order(own) for own in commands.commands_by_key(trial, [LOOSE.name]).values()
+    ]
+    wrong = [one.description for one in results if isinstance(one, commands.UnexplainedReply)]
     numbers, unknown = {"without_an_order": len(wrong)}, "" if wrong else "none was found"
     yield NO_ORDER.judge(trial, len(results), numbers, unknown=unknown, remark="".join(wrong[:1]))
-    answered = {"linearizable": percent_ok(strict), "merging": percent_ok(loose)}
+    answered = {"linearizable": percent_answered(strict), "merging": percent_answered(loose)}
     yield from (Measurement("answered_percent", n, group=name) for name, n in answered.items())
     yield observe(
         "Commands answered during the faults: {answered_percent:in the database that is}. In the"
@@ -62,7 +64,7 @@ def compared(trial: Trial) -> Iterator[Finding]:
     )
 
 
-class OneOrder(Experiment):
+class LinearizableExperiment(Experiment):
     """The Redis commands on a key have one order, whatever fails."""
 
     id = "E44"
@@ -82,7 +84,7 @@ class OneOrder(Experiment):
         " scripts explains every reply."
     )
     predicted = "The merging database has keys without such an order."
-    expect = (compared,)
+    expect = (compare_databases,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         faults = tuple(_faults(Random(f"{self.name} {seed}"), [CutKind(cut) for cut in cuts]))

@@ -9,16 +9,21 @@ from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, READ_REPAIRS, rise
-from chaos.checkers.support.objects import ending, placements, states_by_place
-from chaos.checkers.support.spans import core
+from chaos.checkers.support.counters import (
+    HINTS_DELIVERED,
+    KEYS_REPAIRED,
+    READ_REPAIRS,
+    counter_rise,
+)
+from chaos.checkers.support.objects import final_state_of, placements_by_key, states_by_key
+from chaos.checkers.support.spans import inner_span
 from chaos.clusters.host.waiting import until
 from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew
 from chaos.faults.fault import Fault
-from chaos.workloads.cold_data import Archive
+from chaos.workloads.cold_data import ColdData
 
 KEYS: Final = 1000
 VALUE_BYTES: Final = 1000
@@ -51,18 +56,21 @@ _SENT: Final = ("peer_bytes_out_total",)
 
 
 @each_trial
-def little_is_sent(trial: Trial) -> Iterator[Finding]:
+def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     """Compare the keys and bytes that anti-entropy sent with what the node lacked."""
     kill = next(fault for fault in trial.head.faults if fault.kind == "kill")
-    [node], back_s = kill.targets, core(kill, kill.began.until_s).until_s
-    held = {place for place, where in placements(trial).items() if node in where.primaries}
-    later = Window(kill.began.from_s, trial.head.duration_s).of(trial)
+    [node], back_s = kill.targets, inner_span(kill, kill.began.until_s).until_s
+    held = {place for place, where in placements_by_key(trial).items() if node in where.primaries}
+    later = Window(kill.began.from_s, trial.head.duration_s).select(trial)
     missed = {op.place for op in later if op.is_write and op.outcome is not Outcome.FAIL}
     is_wiped = any(fault.kind == "wipe" for fault in trial.head.faults)
-    differing, moved = len(held if is_wiped else held & missed), rise(trial, MENDED, back_s)
+    differing, moved = (
+        len(held if is_wiped else held & missed),
+        counter_rise(trial, KEYS_REPAIRED, back_s),
+    )
     sent_kb = _sent_bytes(trial, kill.began.from_s, back_s) / 1000
     most_kb = (MOVED_MAX * differing + SHARE_MAX * len(held)) * VALUE_BYTES / 1000
-    helped = rise(trial, (*READ_REPAIRS, *HINTS_DELIVERED))
+    helped = counter_rise(trial, (*READ_REPAIRS, *HINTS_DELIVERED))
     unknown = "others helped" if helped else ""
     yield ALONE.judge(trial, numbers={"by_hints_or_reads": helped}, unknown=unknown)
     holds, doubt = moved <= MOVED_MAX * differing, _doubt(trial, differing, moved)
@@ -83,14 +91,16 @@ def little_is_sent(trial: Trial) -> Iterator[Finding]:
 def _sent_bytes(trial: Trial, broken_s: float, back_s: float) -> float:
     """What nodes sent each other from the restart on, above what they send when idle."""
     calm_s = trial.head.mark_s("warm") or 0.0
-    idle_hz = rise(trial, _SENT, calm_s, broken_s) / (broken_s - calm_s)
+    idle_hz = counter_rise(trial, _SENT, calm_s, broken_s) / (broken_s - calm_s)
     sampled_s = trial.samples[-1].at_s - back_s  # the last sample is after convergence
-    return max(0.0, rise(trial, _SENT, back_s) - idle_hz * sampled_s)
+    return max(0.0, counter_rise(trial, _SENT, back_s) - idle_hz * sampled_s)
 
 
 def _doubt(trial: Trial, differing: int, moved: float) -> str:
     """Why the count of copied keys proves nothing; "" if it does."""
-    ends = [ending(key, states, None, STRICT.n) for key, states in states_by_place(trial).items()]
+    ends = [
+        final_state_of(key, states, None, STRICT.n) for key, states in states_by_key(trial).items()
+    ]
     if moved < differing and all(end.is_equal for end in ends):
         return f"replicas are equal, but of {differing} keys only {moved:.0f} were copied"
     return ""
@@ -118,7 +128,7 @@ class LostDisk(Experiment):
         "With an empty disk the node lacks about 60 % of all keys, otherwise only those that it"
         " missed. Each is copied one to three times, because several nodes may send it."
     )
-    expect = (little_is_sent,)
+    expect = (check_repair_traffic,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         asked = Random(seed).choice(NODES)
@@ -137,7 +147,7 @@ class LostDisk(Experiment):
         )
 
     async def perform(self, stage: TrialContext) -> None:
-        asked, archive = str(stage.plan.parameters["asked"]), Archive(STRICT, keys=KEYS)
+        asked, archive = str(stage.plan.parameters["asked"]), ColdData(STRICT, keys=KEYS)
         await stage.prepare(archive)
         nodes = stage.plan.nodes
         # One with the last partition, which a loop that ends too early leaves out.

@@ -5,11 +5,11 @@ from random import Random
 
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.moves import by_phase
+from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
-from chaos.workloads.blind import Blind
+from chaos.workloads.blind import BlindWrites
 from chaos.workloads.registers import Registers
 
 
@@ -34,7 +34,7 @@ class LostMemory(Experiment):
         "No write that W=2 nodes acknowledged is lost, before the wipe or after it. Siblings are"
         " exact, and replicas converge."
     )
-    expect = (by_phase,)
+    expect = (measure_phases,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         node = Random(seed).choice(NODES)
@@ -47,7 +47,7 @@ class LostMemory(Experiment):
                 load=(
                     *in_each((STRICT, SLOPPY), Registers, 60, keys=30, read_fraction=0.3),
                     # So many keys that most get no hint, which would bring their counters back.
-                    *in_each((SLOPPY,), Blind, 80, keys=300),
+                    *in_each((SLOPPY,), BlindWrites, 80, keys=300),
                 ),
                 faults=[ScheduledFault(wipe, lasts_s=0.5), ScheduledFault(slow, lasts_s=9)],
                 calm_s=6,

@@ -15,18 +15,18 @@ from msgspec.structs import replace
 
 from chaos.checkers.findings import CapDot, Findings, Interval, observe
 from chaos.checkers.outcomes import RuleOutcome
-from chaos.checkers.recordings.commands import Verb
+from chaos.checkers.recordings.commands import RedisCommand
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, Trial
-from chaos.checkers.recordings.windows import noticed, quiet
+from chaos.checkers.recordings.windows import detected_window, fault_free_window
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
-from chaos.checkers.rules.staleness import read_checks
-from chaos.checkers.support.uncertainty import Share, share_of
+from chaos.checkers.rules.staleness import check_reads
+from chaos.checkers.support.uncertainty import Proportion, estimate_proportion
 from chaos.clusters.host.packages import has_redis
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements import additions
-from chaos.experiments.measurements.availability import TAIL_S, as_the_ring_says
+from chaos.experiments.measurements.availability import TAIL_S, check_predicted_availability
 from chaos.experiments.trial.plan import NODES, ClientPlan, LoadSpec, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind, preferred
@@ -55,7 +55,7 @@ MODES: Final = tuple(
 
 REGISTERS, SETS = "registers", "set-add"
 STRINGS, COUNTERS = "strings", "increments"
-_PLAIN, _ADDING = (Verb.GET, Verb.SET), (Verb.INCR,)
+_PLAIN, _ADDING = (RedisCommand.GET, RedisCommand.SET), (RedisCommand.INCR,)
 
 CALM: Final = "calm"
 """The trial without a fault."""
@@ -64,7 +64,7 @@ _DOWN: Final = "n3"
 _OTHERS: Final = {"others": tuple(node for node in NODES if node != _DOWN)}
 
 
-class Hardship(NamedTuple):
+class FaultScenario(NamedTuple):
     """What a trial breaks; `title` is for the CAP map, and clients ask the nodes of their side."""
 
     title: str
@@ -72,18 +72,18 @@ class Hardship(NamedTuple):
     fault: Fault | None = None
 
 
-HARDSHIPS: Final[Mapping[str, Hardship]] = {
-    CALM: Hardship(NO_FAULT, {"all": NODES}),
-    "split": Hardship("split 2 | 3", SIDES, split_in_halves("")),
-    "isolation": Hardship(
+SCENARIOS: Final[Mapping[str, FaultScenario]] = {
+    CALM: FaultScenario(NO_FAULT, {"all": NODES}),
+    "split": FaultScenario("split 2 | 3", SIDES, split_in_halves("")),
+    "isolation": FaultScenario(
         "isolation 1 | 4", {"alone": NODES[:1], "rest": NODES[1:]}, Fault.of("split", NODES[0])
     ),
-    "ring": Hardship("ring of majorities", {"all": NODES}, Fault.of("ring", NODES)),
-    "kill": Hardship("one node killed", _OTHERS, Fault.of("kill", _DOWN)),
-    "pause": Hardship("one node stands still", _OTHERS, Fault.of("pause", _DOWN)),
+    "ring": FaultScenario("ring of majorities", {"all": NODES}, Fault.of("ring", NODES)),
+    "kill": FaultScenario("one node killed", _OTHERS, Fault.of("kill", _DOWN)),
+    "pause": FaultScenario("one node stands still", _OTHERS, Fault.of("pause", _DOWN)),
 }
 
-FAULTS: Final = tuple(name for name in HARDSHIPS if name != CALM)
+FAULTS: Final = tuple(name for name in SCENARIOS if name != CALM)
 
 
 class _Size(NamedTuple):
@@ -133,21 +133,27 @@ def _load(size: _Size, seed: int) -> tuple[LoadSpec, ...]:
 LOAD: Final = _load(_FULL, 0)
 
 
-def costs(trial: Trial, fault: str) -> Iterator[CapDot]:
+def measure_costs(trial: Trial, fault: str) -> Iterator[CapDot]:
     """What each mode cost once the fault was detected; additions count in the whole trial.
 
     So that modes compare, a read that only lacks a concurrent sibling is not stale here.
     """
-    known = noticed(trial) or quiet(trial)
+    known = detected_window(trial) or fault_free_window(trial)
     window = known._replace(until_s=known.until_s - TAIL_S)
-    registers = [op for op in window.of(only(trial, REGISTERS, STRINGS)) if op.note != PRELOAD]
-    checks = read_checks(trial.operations, trial.head.modes, alike=True)
+    registers = [
+        op
+        for op in window.select(select_workloads(trial, REGISTERS, STRINGS))
+        if op.note != PRELOAD
+    ]
+    checks = check_reads(trial.operations, trial.head.modes, alike=True)
     is_stale = {read.operation: read.is_stale for read in checks}
     for mode in trial.head.modes:
         name, added = mode.name, list(_additions(trial, mode))
-        lost, asked = share_of(added), [op for op in registers if op.mode == name]
-        unavailable = share_of((op.key, not op.is_answered) for op in asked)
-        stale = share_of((op.key, is_stale[op.index]) for op in asked if op.index in is_stale)
+        lost, asked = estimate_proportion(added), [op for op in registers if op.mode == name]
+        unavailable = estimate_proportion((op.key, not op.is_answered) for op in asked)
+        stale = estimate_proportion(
+            (op.key, is_stale[op.index]) for op in asked if op.index in is_stale
+        )
         if asked or added:
             yield CapDot(
                 mode=name,
@@ -164,7 +170,7 @@ def costs(trial: Trial, fault: str) -> Iterator[CapDot]:
             )
 
 
-def _interval(share: Share, *, is_promised: bool) -> Interval | None:
+def _interval(share: Proportion, *, is_promised: bool) -> Interval | None:
     """The confidence interval; None for a 0 % that the store guarantees, which is no estimate."""
     return None if is_promised and not share.percent else share.interval
 
@@ -172,7 +178,7 @@ def _interval(share: Share, *, is_promised: bool) -> Interval | None:
 def _additions(trial: Trial, mode: ConsistencyMode) -> Iterator[tuple[Hashable, bool]]:
     """Yield (set or counter, whether lost) for each acknowledged set addition or increment."""
     if not mode.linearizable:
-        for number, one in enumerate(additions.sets_of(only(trial, SETS), mode)):
+        for number, one in enumerate(additions.set_outcomes(select_workloads(trial, SETS), mode)):
             yield from ((number, element in one.lost) for element in sorted(one.acknowledged))
         return
     # An increment is lost if another one returned the same total, or if its total is above the
@@ -181,22 +187,22 @@ def _additions(trial: Trial, mode: ConsistencyMode) -> Iterator[tuple[Hashable, 
         op.place: sum(map(int, op.shown or ())) for op in trial.last_reads if op.mode == mode.name
     }
     seen = set()
-    for op in only(trial, COUNTERS).operations:
+    for op in select_workloads(trial, COUNTERS).operations:
         if op.shown:
             total = int(op.shown[0])
             yield op.place, (op.place, total) in seen or total > last.get(op.place, 0)
             seen.add((op.place, total))
 
 
-def only(trial: Trial, *workloads: str) -> Trial:
+def select_workloads(trial: Trial, *workloads: str) -> Trial:
     """A trial without the operations of other workloads."""
     own = tuple(op for op in trial.operations if op.workload in workloads)
     return replace(trial, operations=own)
 
 
-def nothing_lost(trial: Trial) -> RuleOutcome:
+def check_set_additions(trial: Trial) -> RuleOutcome:
     """Sets with siblings lose no acknowledged addition."""
-    return additions.nothing_lost(only(trial, SETS))
+    return additions.check_additions(select_workloads(trial, SETS))
 
 
 class Matrix(Experiment):
@@ -223,7 +229,7 @@ class Matrix(Experiment):
         " reaches R or W of the key's primaries (strict), or as many nodes (sloppy)."
     )
     calm_trials = frozenset({CALM})
-    safety = (nothing_lost,)
+    safety = (check_set_additions,)
 
     def __init__(
         self, faults: Sequence[str] = FAULTS, *, light: bool = False, calm: bool = True
@@ -242,16 +248,18 @@ class Matrix(Experiment):
         kind = CutKind(preferred(cuts))  # all of them would be three matrices
         names = (CALM, *self._faults) if self._has_fault_free_trial else self._faults
         load = _load(_LIGHT if self._is_light else _FULL, seed)
-        return tuple(_plan(name, HARDSHIPS[name], kind, load) for name in names)
+        return tuple(_plan(name, SCENARIOS[name], kind, load) for name in names)
 
     def conclude(self, recording: Recording) -> Findings:
         trials = recording.trials
-        dots = tuple(dot for one in trials for dot in costs(one, HARDSHIPS[one.name].title))
-        answered = as_the_ring_says([only(trial, REGISTERS) for trial in trials])
+        dots = tuple(dot for one in trials for dot in measure_costs(one, SCENARIOS[one.name].title))
+        answered = check_predicted_availability(
+            [select_workloads(trial, REGISTERS) for trial in trials]
+        )
         return replace(answered, observations=(observe("{cap}"),), cap=dots)
 
 
-def _plan(name: str, hardship: Hardship, kind: CutKind, load: Sequence[LoadSpec]) -> TrialPlan:
+def _plan(name: str, hardship: FaultScenario, kind: CutKind, load: Sequence[LoadSpec]) -> TrialPlan:
     fault = hardship.fault
     if fault and fault.is_of_links:
         fault = dataclasses.replace(fault, how=kind)

@@ -11,8 +11,12 @@ from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.experiments.catalogue.halves import MODES
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import as_the_ring_says
-from chaos.experiments.measurements.partitions import by_coordinator, changes_a_minute, soon_known
+from chaos.experiments.measurements.availability import check_predicted_availability
+from chaos.experiments.measurements.partitions import (
+    measure_detection,
+    status_changes_per_minute,
+    tabulate_by_node,
+)
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred
@@ -46,15 +50,15 @@ STEADY: Final = Rule("failure detection is steady while the split is")
 
 
 @each_trial
-def steady(trial: Trial) -> Iterator[Finding]:
+def check_steady_detection(trial: Trial) -> Iterator[Finding]:
     """A node does not change its mind because its neighbours reach other nodes."""
-    changes = changes_a_minute(trial)
+    changes = status_changes_per_minute(trial)
     numbers = {"changes_per_node_and_minute": changes, "limit": CHANGES_A_MINUTE_MAX}
     holds = (changes or 0.0) <= CHANGES_A_MINUTE_MAX
     unknown = "the nodes were not seen to detect the split" if changes is None else ""
     yield STEADY.judge(trial, numbers=numbers, holds=holds, unknown=unknown)
     yield Measurement("changes_between_up_and_down_per_node_and_minute", changes, predicted=0.0)
-    yield by_coordinator(trial, WRITE)
+    yield tabulate_by_node(trial, WRITE)
 
 
 class NoGlobalMajority(Experiment):
@@ -81,17 +85,17 @@ class NoGlobalMajority(Experiment):
         " reaches and that itself reaches W primaries."
     )
 
-    expect = (as_the_ring_says, soon_known, steady)
+    expect = (check_predicted_availability, measure_detection, check_steady_detection)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(
             TrialPlan(
                 name=shape,
-                title=f"{shape}: {said}",
+                title=f"{shape}: {text}",
                 sides=SIDES[shape],
                 clients=CLIENTS[shape],
                 load=in_each(MODES, Registers, 45, keys=40),
                 faults=(after_detection(replace(fault, how=preferred(cuts)), 8),),
             )
-            for shape, (fault, said) in SHAPES.items()
+            for shape, (fault, text) in SHAPES.items()
         )

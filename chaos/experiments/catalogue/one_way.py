@@ -8,10 +8,10 @@ from chaos.checkers.findings import Finding, Measurement, Observation, Table
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import broken, sent_in
+from chaos.checkers.recordings.windows import fault_window, requests_in
 from chaos.experiments.experiment import Experiment, all_trials
-from chaos.experiments.measurements.availability import as_the_ring_says
-from chaos.experiments.measurements.partitions import soon_known
+from chaos.experiments.measurements.availability import check_predicted_availability
+from chaos.experiments.measurements.partitions import measure_detection
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import after_detection
@@ -37,7 +37,7 @@ LOST: Final = {
 ONCE: Final = Rule("no write took effect twice", "stored value", is_safety=True)
 
 
-class Fate(NamedTuple):
+class WriteOutcomes(NamedTuple):
     """How many writes there were, how many were refused, and how many had an unknown outcome.
 
     An unknown write was `done` if a read showed it or a replica holds it. None can vanish unseen,
@@ -50,13 +50,13 @@ class Fate(NamedTuple):
     done: int
 
 
-def fate(trial: Trial, writes: Iterable[Operation]) -> Fate:
+def count_outcomes(trial: Trial, writes: Iterable[Operation]) -> WriteOutcomes:
     """What became of these writes of a trial."""
     own = list(writes)
     seen = {value.text for state in trial.final for value in state.values}
     seen |= {text for operation in trial.operations for text in operation.shown or ()}
     unknown = [write for write in own if write.outcome is Outcome.INFO]
-    return Fate(
+    return WriteOutcomes(
         writes=len(own),
         refused=sum(write.outcome is Outcome.FAIL for write in own),
         unknown=len(unknown),
@@ -66,13 +66,15 @@ def fate(trial: Trial, writes: Iterable[Operation]) -> Fate:
 
 def _writes(trial: Trial, *, asked: Collection[str] = NODES) -> list[Operation]:
     """The writes that were sent during the fault."""
-    return [op for op in sent_in(trial, broken(trial)) if op.is_write and op.node in asked]
+    return [
+        op for op in requests_in(trial, fault_window(trial)) if op.is_write and op.node in asked
+    ]
 
 
 @all_trials
-def unknown_are_done(trials: Sequence[Trial]) -> Iterator[Finding]:
+def measure_unknown_writes(trials: Sequence[Trial]) -> Iterator[Finding]:
     """If only replies are lost, every write with an unknown outcome was stored."""
-    fates = {trial.name: fate(trial, _writes(trial)) for trial in trials}
+    fates = {trial.name: count_outcomes(trial, _writes(trial)) for trial in trials}
     for name, of in fates.items():
         predicted, tolerance = (100.0, 2.0) if name == REPLIES else (None, None)
         unknown, done = percent(of.unknown, of.writes), percent(of.done, of.unknown)
@@ -89,14 +91,15 @@ def unknown_are_done(trials: Sequence[Trial]) -> Iterator[Finding]:
         " the write later, or a replica holds it. A client that takes unknown for failed and"
         " retries may write twice.",
         [
-            {"trial": trial.name, "asked": side} | fate(trial, _writes(trial, asked=on))._asdict()
+            {"trial": trial.name, "asked": side}
+            | count_outcomes(trial, _writes(trial, asked=on))._asdict()
             for trial in trials
             for side, on in SIDES.items()
         ],
     )
 
 
-def done_once(trial: Trial) -> RuleOutcome:
+def check_applied_once(trial: Trial) -> RuleOutcome:
     """A write that was applied twice would be two siblings with the same value."""
     held = sum(len(state.values) for state in trial.final)
     writers = {op.written: (op.index,) for op in trial.operations}
@@ -134,19 +137,19 @@ class OneWay(Experiment):
         f" lost, {MUTE} looks healthy to the others, and another primary takes the writes that it"
         " cannot coordinate."
     )
-    safety = (done_once,)
-    expect = (as_the_ring_says, soon_known, unknown_are_done)
+    safety = (check_applied_once,)
+    expect = (check_predicted_availability, measure_detection, measure_unknown_writes)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(
             TrialPlan(
                 name=name,
-                title=said,
+                title=text,
                 sides=SIDES,
                 load=in_each(MODES, Registers, 50, keys=60, read_fraction=0.3),
                 faults=(
                     after_detection(Fault.of("cut", *SIDES.values(), one_way=True, only=only)),
                 ),
             )
-            for name, (only, said) in LOST.items()
+            for name, (only, text) in LOST.items()
         )

@@ -8,14 +8,14 @@ from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window, noticed, sent_in
-from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, rise
-from chaos.checkers.support.missed_writes import acknowledged
-from chaos.checkers.support.objects import placements
+from chaos.checkers.recordings.windows import Window, detected_window, requests_in
+from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_rise
+from chaos.checkers.support.missed_writes import acknowledged_writes
+from chaos.checkers.support.objects import placements_by_key
 from chaos.clusters.host.waiting import until
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import as_the_ring_says
-from chaos.experiments.measurements.partitions import known, stale_by_side
+from chaos.experiments.measurements.availability import check_predicted_availability
+from chaos.experiments.measurements.partitions import measure_stale_reads, steady_split_window
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
 from chaos.faults.fault import Fault
@@ -45,14 +45,16 @@ EQUAL: Final = "equal while the cut lasted, after, s: "
 
 
 @each_trial
-def through_others(trial: Trial) -> Iterator[Finding]:
+def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
     """How soon replicas were equal with the link still cut, and what repaired them."""
-    window = noticed(trial) or Window(0, 0)
-    hinted, mended = (rise(trial, names, *window) for names in (HINTS_DELIVERED, MENDED))
+    window = detected_window(trial) or Window(0, 0)
+    hinted, mended = (
+        counter_rise(trial, names, *window) for names in (HINTS_DELIVERED, KEYS_REPAIRED)
+    )
     equal = {mode.name: trial.head.figures.get(f"{EQUAL}{mode.name}") for mode in MODES}
     took = [s for s in equal.values() if s is not None]
-    shared = {key for key, one in placements(trial).items() if PAIR.issubset(one.primaries)}
-    writes = acknowledged(sent_in(trial, known(trial)))
+    shared = {key for key, one in placements_by_key(trial).items() if PAIR.issubset(one.primaries)}
+    writes = acknowledged_writes(requests_in(trial, steady_split_window(trial)))
     count = sum(write.node in PAIR and write.place in shared for write in writes)
     numbers = {f"{mode}, equal_after_s": after_s for mode, after_s in equal.items()}
     yield RELAYED.judge(trial, count, numbers, holds=len(took) == len(MODES))
@@ -67,7 +69,7 @@ def through_others(trial: Trial) -> Iterator[Finding]:
     )
 
 
-class Partial(Experiment):
+class PartialSplit(Experiment):
     """Two nodes do not hear each other, all others hear both."""
 
     id = "E5"
@@ -89,7 +91,7 @@ class Partial(Experiment):
         "Every node reaches two primaries of each key, so every request is answered. Sloppy reads"
         " may be stale until a hint is delivered; strict reads with R=W=2 never are."
     )
-    expect = (as_the_ring_says, through_others, stale_by_side)
+    expect = (check_predicted_availability, check_relayed_repair, measure_stale_reads)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
@@ -105,14 +107,14 @@ class Partial(Experiment):
 
     async def perform(self, stage: TrialContext) -> None:
         registers = [Registers(mode, keys=60, read_fraction=0.4) for mode in stage.plan.modes]
-        said = f"{ONE} and {OTHER} do not hear each other"
+        text = f"{ONE} and {OTHER} do not hear each other"
         async with AsyncExitStack() as cut:
             async with stage.load(*(Traffic(workload=each, rate_hz=60) for each in registers)):
                 await stage.last(2, "all is well")
                 broken = stage.inject(Fault.of("cut", ONE, OTHER, how=stage.plan.cut))
                 await cut.enter_async_context(broken)
                 await stage.wait_until_noticed()
-                await stage.last(CUT_S, said)
+                await stage.last(CUT_S, text)
             stage.say("no load, and the link is still cut: waiting until replicas are equal")
             await _relayed(stage, registers)
 

@@ -17,20 +17,20 @@ from chaos.checkers.findings import (
     observe,
 )
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.predictions.staleness import Visibility, visibility
+from chaos.checkers.predictions.staleness import VisibilityCurve, simulate_visibility
 from chaos.checkers.recordings.modes import STRICT, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Recording, Trial
-from chaos.checkers.recordings.windows import broken, quiet, sent_in
-from chaos.checkers.rules.staleness import ReadCheck, read_checks
-from chaos.checkers.support.objects import placements
+from chaos.checkers.recordings.windows import fault_free_window, fault_window, requests_in
+from chaos.checkers.rules.staleness import ReadCheck, check_reads
+from chaos.checkers.support.objects import placements_by_key
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.delays import Delays
+from chaos.experiments.measurements.delays import MeasuredDelays
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.links import Link, Stream, all_links
-from chaos.workloads.timed_reads import Looks, lag_note
-from chaos.workloads.traced import Traced
+from chaos.workloads.timed_reads import TimedReads, format_lag_note
+from chaos.workloads.traced import TracedRequests
 
 WRITER, TRACER = "writer", "tracer"
 READERS: Final = {f"after{lag_ms}": lag_ms / 1000 for lag_ms in (5, 10, 25, 50, 100, 150)}
@@ -67,15 +67,15 @@ TRIALS: Final = 2_000
 PREDICTED: Final = Rule("staleness is what the delays predict", "point")
 
 
-class Point(NamedTuple):
+class CurvePoint(NamedTuple):
     """The reads of one mode at one time after the write; `error` is their standard error."""
 
     mode: ConsistencyMode
-    shown: StalenessPoint
+    point: StalenessPoint
     error: float
 
 
-class Pbs(Experiment):
+class StalenessPrediction(Experiment):
     """Staleness is predictable."""
 
     id = "E18"
@@ -120,13 +120,13 @@ class Pbs(Experiment):
         )
 
     async def perform(self, stage: TrialContext) -> None:
-        looks = [Looks(mode, readers=READERS, keys=KEYS) for mode in RATES_HZ]
-        traced = Traced(TRACED)
+        looks = [TimedReads(mode, readers=READERS, keys=KEYS) for mode in RATES_HZ]
+        traced = TracedRequests(TRACED)
         await stage.prepare(*looks, traced)
         placed = {(p.bucket, p.key): p for p in stage.placements.values()}
-        traced.locate(placed)
+        traced.set_placements(placed)
         for each in looks:
-            each.locate(placed)
+            each.set_placements(placed)
         links = sorted(all_links(stage.plan.nodes))
         stage.rng.shuffle(links)
         trace = Traffic(workload=traced, rate_hz=TRACED_HZ, clients=(TRACER,))
@@ -144,11 +144,11 @@ class Pbs(Experiment):
 
     def conclude(self, recording: Recording) -> Findings:
         trial = recording.trials[0]
-        delayed = sent_in(trial, broken(trial))
-        delays = Delays.of(quiet(trial).of(trial), delayed)
+        delayed = requests_in(trial, fault_window(trial))
+        delays = MeasuredDelays.from_requests(fault_free_window(trial).select(trial), delayed)
         points = _points(trial, delayed, delays)
         curves = [
-            StalenessCurve(mode=mode.name, points=tuple(p.shown for p in points if p.mode == mode))
+            StalenessCurve(mode=mode.name, points=tuple(p.point for p in points if p.mode == mode))
             for mode in RATES_HZ
         ]
         outcome, table = _as_predicted(trial, points, delays), _of_links(trial, delays)
@@ -166,10 +166,10 @@ def _delays(links: Sequence[Link]) -> list[Fault]:
     ]
 
 
-def _points(trial: Trial, delayed: Iterable[Operation], delays: Delays) -> list[Point]:
+def _points(trial: Trial, delayed: Iterable[Operation], delays: MeasuredDelays) -> list[CurvePoint]:
     looks = {op.index: op for op in delayed if op.note.startswith("lag_ms")}
     by_point: dict[tuple[str, str], list[ReadCheck]] = defaultdict(list)
-    for read_check in read_checks(trial.operations, trial.head.modes):
+    for read_check in check_reads(trial.operations, trial.head.modes):
         look = looks.get(read_check.operation)
         if look is not None and read_check.newest is not None:
             by_point[look.mode, look.note].append(read_check)
@@ -178,17 +178,17 @@ def _points(trial: Trial, delayed: Iterable[Operation], delays: Delays) -> list[
         _point(mode, lag_s, seen, [expected.chance(looks[s.operation], s, mode) for s in seen])
         for mode in RATES_HZ
         for lag_s in READERS.values()
-        if (seen := by_point[mode.name, lag_note(lag_s)])
+        if (seen := by_point[mode.name, format_lag_note(lag_s)])
     ]
 
 
 def _point(
     mode: ConsistencyMode, lag_s: float, seen: Sequence[ReadCheck], chances: Sequence[float]
-) -> Point:
+) -> CurvePoint:
     count = len(seen)
-    return Point(
+    return CurvePoint(
         mode=mode,
-        shown=StalenessPoint(
+        point=StalenessPoint(
             after_ms=1000 * lag_s,
             measured=100 * sum(read_check.shows_newest for read_check in seen) / count,
             predicted=100 * sum(chances) / count,
@@ -201,8 +201,8 @@ def _point(
 class _Expected:
     """The model's prediction for each read, by its node, the write's node and the primaries."""
 
-    def __init__(self, trial: Trial, delays: Delays) -> None:
-        self._placements = placements(trial)
+    def __init__(self, trial: Trial, delays: MeasuredDelays) -> None:
+        self._placements = placements_by_key(trial)
         self._nodes = {op.index: op.node for op in trial.operations if op.is_write}
         self._delays = delays
         self._rng = np.random.default_rng(0)
@@ -217,30 +217,32 @@ class _Expected:
 
     def _computed(
         self, written_at: str, read_at: str, primaries: tuple[str, ...], mode: ConsistencyMode
-    ) -> Visibility:
-        return visibility(
-            self._delays.writing(written_at, primaries, mode.w),
-            self._delays.reading(read_at, primaries, mode.r),
+    ) -> VisibilityCurve:
+        return simulate_visibility(
+            self._delays.write_delays(written_at, primaries, mode.w),
+            self._delays.read_delays(read_at, primaries, mode.r),
             self._rng,
             trials=TRIALS,
         )
 
 
-def _as_predicted(trial: Trial, points: Sequence[Point], delays: Delays) -> RuleOutcome:
+def _as_predicted(
+    trial: Trial, points: Sequence[CurvePoint], delays: MeasuredDelays
+) -> RuleOutcome:
     breaches = [
         Breach(
-            f"{p.mode.name}, {p.shown.after_ms:g} ms after: {p.shown.measured:.1f} % of"
-            f" {p.shown.reads} reads saw the write, predicted {p.shown.predicted:.1f} %"
+            f"{p.mode.name}, {p.point.after_ms:g} ms after: {p.point.measured:.1f} % of"
+            f" {p.point.reads} reads saw the write, predicted {p.point.predicted:.1f} %"
         )
         for p in points
-        if p.shown.error > APART_MAX
+        if p.point.error > APART_MAX
     ]
-    numbers = {"largest_error": max((p.shown.error for p in points), default=0), "limit": APART_MAX}
+    numbers = {"largest_error": max((p.point.error for p in points), default=0), "limit": APART_MAX}
     unknown = _doubts(trial, points, delays)
     return PREDICTED.judge(trial, len(points), numbers, breaches=breaches, unknown=unknown)
 
 
-def _doubts(trial: Trial, points: Sequence[Point], delays: Delays) -> list[str]:
+def _doubts(trial: Trial, points: Sequence[CurvePoint], delays: MeasuredDelays) -> list[str]:
     """Why measurement and prediction cannot be compared, if they cannot."""
     found = [] if points else ["nothing was read"]
     looked_at = [mode for mode in trial.head.modes if mode in RATES_HZ]
@@ -248,9 +250,9 @@ def _doubts(trial: Trial, points: Sequence[Point], delays: Delays) -> list[str]:
         found.append(f"at {unseen} points there was no read")
     if unsure := [p for p in points if p.error > ERROR_MAX]:
         found.append(f"{len(unsure)} of {len(points)} points have too few reads")
-    if missing := delays.missing(trial.head.nodes):
+    if missing := delays.unmeasured_links(trial.head.nodes):
         found.append(f"{len(missing)} links were hardly measured: {' '.join(missing)}")
-    outside_ms = 1000 * float(np.median(delays.answer_s) + np.median(delays.asking_s))
+    outside_ms = 1000 * float(np.median(delays.to_client_s) + np.median(delays.from_client_s))
     if outside_ms > OUTSIDE_MS_MAX:
         found.append(
             f"requests took {outside_ms:.1f} ms between client and coordinator: the machine is too"
@@ -259,17 +261,17 @@ def _doubts(trial: Trial, points: Sequence[Point], delays: Delays) -> list[str]:
     return found
 
 
-def _of_links(trial: Trial, delays: Delays) -> Table:
+def _of_links(trial: Trial, delays: MeasuredDelays) -> Table:
     nodes = trial.head.nodes
 
     def cell(a: str, b: str) -> int | None:
-        samples = delays.came_s.get((a, b))
+        samples = delays.read_arrival_s.get((a, b))
         return None if samples is None or a == b else round(1000 * float(np.median(samples)))
 
     return Table(
         "How long requests took",
         "Median milliseconds for a read to get from the row's node to the column's, as the receipts"
-        f" of traced requests show. A reply took {1000 * delays.back_s:.1f} ms. The prediction is"
+        f" of traced requests show. A reply took {1000 * delays.return_s:.1f} ms. The prediction is"
         " computed from these, and not from what was configured for the links.",
         [{"": a, **{b: cell(a, b) for b in nodes}} for a in nodes],
     )

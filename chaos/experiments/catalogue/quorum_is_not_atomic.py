@@ -6,25 +6,25 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Finding, Lanes, Measurement, Observation, observe
+from chaos.checkers.findings import Finding, Measurement, Observation, RequestDiagram, observe
 from chaos.checkers.linearizability.history_check import (
     NotLinearizable,
     Result,
-    Unknown,
-    check_each,
+    SearchGivenUp,
+    check_each_key,
 )
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import broken, sent_in
-from chaos.checkers.rules.staleness import read_checks
-from chaos.checkers.support.objects import placements
+from chaos.checkers.recordings.windows import fault_window, requests_in
+from chaos.checkers.rules.staleness import check_reads
+from chaos.checkers.support.objects import placements_by_key
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.report.words import percent
-from chaos.workloads.races import Races
+from chaos.workloads.races import ReadWriteRaces
 
 WRITER, READERS = "writer", ("reader1", "reader2", "reader3", "reader4")
 
@@ -51,7 +51,7 @@ DECIDED: Final = Rule("linearizability was decided for each key", "key")
 FOUND: Final = Rule("a history that is not linearizable was found", "key")
 
 
-class Tried(NamedTuple):
+class RacedKeys(NamedTuple):
     """The keys of one mode that were raced for; `stale` has the indexes of stale reads."""
 
     mode: ConsistencyMode
@@ -64,7 +64,7 @@ class Tried(NamedTuple):
         return sum(not operation.is_write for operation in self.operations)
 
     @property
-    def broken(self) -> list[tuple[tuple[str, str], NotLinearizable]]:
+    def counterexamples(self) -> list[tuple[tuple[str, str], NotLinearizable]]:
         """Keys that have no order, the clearest first."""
         found = [(k, r) for k, r in self.results.items() if isinstance(r, NotLinearizable)]
         return sorted(found, key=lambda one: self._unclear(one[1]))
@@ -78,16 +78,19 @@ class Tried(NamedTuple):
 
 
 @each_trial
-def no_register(trial: Trial) -> Iterator[Finding]:
+def check_raced_keys(trial: Trial) -> Iterator[Finding]:
     """For each mode, the stale reads and the keys that are not linearizable."""
     tried = {mode: _tried(trial, mode) for mode in trial.head.modes}
     results = [result for each in tried.values() for result in each.results.values()]
-    unknown = sum(isinstance(result, Unknown) for result in results)
+    unknown = sum(isinstance(result, SearchGivenUp) for result in results)
     yield _found(trial, tried[QUORUM])
     yield DECIDED.judge(trial, len(results), unknown=f"{unknown} were given up" if unknown else "")
     yield observe("These figures count only the keys that were raced for during the delay.")
     for mode, of in tried.items():
-        none, share = 0.0 if mode == ALL else None, percent(len(of.broken), len(of.results))
+        none, share = (
+            0.0 if mode == ALL else None,
+            percent(len(of.counterexamples), len(of.results)),
+        )
         yield Measurement(
             "keys_that_are_not_linearizable_percent", share, none, none, group=mode.name
         )
@@ -95,9 +98,13 @@ def no_register(trial: Trial) -> Iterator[Finding]:
             "With R={r}, W={w}, {stale} of {reads:read} were stale, and {broken} of {keys:key} not"
             " linearizable.",
             {"r": mode.r, "w": mode.w, "stale": len(of.stale), "reads": of.reads}
-            | {"broken": len(of.broken), "keys": len(of.results)},
+            | {"broken": len(of.counterexamples), "keys": len(of.results)},
         )
-    yield from (_drawn(trial, of, *of.broken[0]) for of in (tried[QUORUM], tried[ONE]) if of.broken)
+    yield from (
+        _drawn(trial, of, *of.counterexamples[0])
+        for of in (tried[QUORUM], tried[ONE])
+        if of.counterexamples
+    )
 
 
 class QuorumIsNotAtomic(Experiment):
@@ -123,7 +130,7 @@ class QuorumIsNotAtomic(Experiment):
         " are not, and many reads are stale. R=3, W=1: all keys are linearizable here, because"
         " every read asks n1; but one dead node would stop all such reads."
     )
-    expect = (no_register,)
+    expect = (check_raced_keys,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
@@ -142,11 +149,12 @@ class QuorumIsNotAtomic(Experiment):
 
     async def perform(self, stage: TrialContext) -> None:
         races = [
-            Races(mode, readers=READERS, written_at=FAR, keys=KEYS) for mode in stage.plan.modes
+            ReadWriteRaces(mode, readers=READERS, written_at=FAR, keys=KEYS)
+            for mode in stage.plan.modes
         ]
         await stage.prepare(*races)
         for each in races:
-            each.locate({(p.bucket, p.key): p for p in stage.placements.values()})
+            each.set_placements({(p.bucket, p.key): p for p in stage.placements.values()})
         traffics = [Traffic(workload=each, rate_hz=RATE_HZ, clients=(WRITER,)) for each in races]
         near = [node for node in stage.plan.nodes if node != FAR]
         delays = [
@@ -161,35 +169,39 @@ class QuorumIsNotAtomic(Experiment):
                 await stage.last(DELAYED_S, "a writer and four readers race for key after key")
 
 
-def _tried(trial: Trial, mode: ConsistencyMode) -> Tried:
-    raced = {op.place for op in sent_in(trial, broken(trial)) if op.mode == mode.name}
+def _tried(trial: Trial, mode: ConsistencyMode) -> RacedKeys:
+    raced = {op.place for op in requests_in(trial, fault_window(trial)) if op.mode == mode.name}
     operations = tuple(op for op in trial.operations if op.place in raced)
-    return Tried(
+    return RacedKeys(
         mode=mode,
         operations=operations,
-        results=check_each(operations),
-        stale=tuple(s.operation for s in read_checks(operations, trial.head.modes) if s.is_stale),
+        results=check_each_key(operations),
+        stale=tuple(s.operation for s in check_reads(operations, trial.head.modes) if s.is_stale),
     )
 
 
-def _found(trial: Trial, tried: Tried) -> RuleOutcome:
+def _found(trial: Trial, tried: RacedKeys) -> RuleOutcome:
     """Without such a history, the races were not close enough to show anything."""
-    numbers = {"not_linearizable": len(tried.broken)}
-    unknown = "" if tried.broken else "the races were not close enough"
+    numbers = {"not_linearizable": len(tried.counterexamples)}
+    unknown = "" if tried.counterexamples else "the races were not close enough"
     outcome = FOUND.judge(trial, len(tried.results), numbers, unknown=unknown)
-    return replace(outcome, evidence=tried.broken[0][1].operations if tried.broken else ())
+    return replace(
+        outcome, evidence=tried.counterexamples[0][1].operations if tried.counterexamples else ()
+    )
 
 
-def _drawn(trial: Trial, tried: Tried, place: tuple[str, str], clearest: NotLinearizable) -> Lanes:
+def _drawn(
+    trial: Trial, tried: RacedKeys, place: tuple[str, str], clearest: NotLinearizable
+) -> RequestDiagram:
     """The requests of the proof, among the others for that key."""
     own = [op for op in tried.operations if op.place == place]
     proof = sorted(
         (op for op in own if op.index in clearest.operations), key=attrgetter("invoked_s")
     )
     seen_s = max((op.returned_s for op in proof if not op.is_write), default=trial.head.duration_s)
-    primaries = placements(trial)[place].primaries
+    primaries = placements_by_key(trial)[place].primaries
     asked = ", ".join(dict.fromkeys(f"{op.client} asked {op.node}" for op in proof if not op.note))
-    return Lanes(
+    return RequestDiagram(
         trial=trial.name,
         title=f"{tried.mode.name}: no order explains what was seen of {place[1]}",
         description=f"{clearest.description} {place[1]} lives on {' '.join(primaries)};"

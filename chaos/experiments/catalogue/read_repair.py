@@ -20,18 +20,20 @@ from chaos.workloads.registers import Registers
 
 KEYS: Final = 100
 
-MENDED_S_MAX: Final = 10.0
+REPAIR_S_MAX: Final = 10.0
 
 BEHIND: Final = "keys that replicas held unlike before they were read"
 LEFT: Final = "keys that they hold unlike afterwards"
-MENDED: Final = Rule("one read repairs the replicas of its key", "differing key", needs_cases=True)
+REPAIRED: Final = Rule(
+    "one read repairs the replicas of its key", "differing key", needs_cases=True
+)
 
 
 @each_trial
-def mended(trial: Trial) -> Iterator[Finding]:
+def check_read_repair(trial: Trial) -> Iterator[Finding]:
     """Compare the keys that differed before the reads with those that differ after them."""
     before, after = (int(trial.head.figures.get(name, 0)) for name in (BEHIND, LEFT))
-    yield MENDED.judge(trial, before, {"after_the_reads": after}, holds=not after)
+    yield REPAIRED.judge(trial, before, {"after_the_reads": after}, holds=not after)
     yield from measure(keys_that_differed=before, keys_left_after_the_reads=after)
     yield observe(
         "{keys_that_differed} of {keys} keys differed when the node was back;"
@@ -56,7 +58,7 @@ class ReadRepair(Experiment):
     )
     must_hold = "All replicas are equal after the reads, and nothing acknowledged is lost."
     predicted = "Three in five of the keys that were written have a replica on the dead node."
-    expect = (mended,)
+    expect = (check_read_repair,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
@@ -83,4 +85,4 @@ class ReadRepair(Experiment):
             stage.figures[LEFT] = await stage.differing()
             return not stage.figures[LEFT]
 
-        await until(all_mended, within_s=MENDED_S_MAX)
+        await until(all_mended, within_s=REPAIR_S_MAX)

@@ -21,18 +21,17 @@ from chaos.checkers.rules import (
     web_sessions,
 )
 from chaos.checkers.rules.coverage import SIBLINGS
-from chaos.checkers.support.messages import told
 from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.availability import unanswered
+from chaos.experiments.measurements.availability import blame_unanswered
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan, in_each
 from chaos.experiments.trial.run_plan import play, traffics_of
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred
 from chaos.faults.schedule import ScheduledFault
-from chaos.workloads.cart import Cart
-from chaos.workloads.counters import Tallies
+from chaos.workloads.cart import ShoppingCarts
+from chaos.workloads.counters import DataTypeUpdates
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.logins import Logins
 from chaos.workloads.redis_clients import REDIS, RedisClients
@@ -77,9 +76,9 @@ class TwoRegions(Experiment):
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         cut = Fault.of("split", *SIDES.values(), how=preferred(cuts))
         both_doors = (
-            *in_each([SLOPPY], Cart, 12),
+            *in_each([SLOPPY], ShoppingCarts, 12),
             *in_each([SLOPPY], Deletes, 12),
-            *in_each([_COUNTERS], Tallies, 12, keys=3),
+            *in_each([_COUNTERS], DataTypeUpdates, 12, keys=3),
             *in_each([REDIS], RedisClients, 18, name="counters", keys=3),
             *in_each([REDIS], Logins, 18, keys=250, logout_fraction=0.4),
         )
@@ -105,9 +104,9 @@ class TwoRegions(Experiment):
         await (play(stage) if stage.plan.name == "cut" else _lose_us(stage))
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
-        always = (fault_effects.probes_passed, fault_effects.check, health.check, none_fails)
+        always = (fault_effects.check_probes, fault_effects.check, health.check, check_none_fails)
         if trial.name == "lost":
-            return [rule(trial) for rule in (*always, within_the_lag)]
+            return [rule(trial) for rule in (*always, check_loss_within_lag)]
         of_siblings = (lost_writes.check, sibling_sets.check, resurrection.check)
         return [
             *(
@@ -119,7 +118,10 @@ class TwoRegions(Experiment):
         ]
 
     def conclude(self, recording: Recording) -> Findings:
-        cut, lost = none_fails(recording.trials[0]), within_the_lag(recording.trials[1])
+        cut, lost = (
+            check_none_fails(recording.trials[0]),
+            check_loss_within_lag(recording.trials[1]),
+        )
         template = (
             "With the link cut, {failed} of {sent:request} failed. With us lost, {lost:write} had"
             " not crossed, the oldest {oldest_s} old; us had reported a lag of {reported_lag_s}."
@@ -132,8 +134,8 @@ async def _lose_us(stage: TrialContext) -> None:
     (cut,) = stage.plan.faults
     async with stage.load(*traffics_of(stage.plan)):
         await stage.last(stage.plan.calm_s, "all is well")
-        async with stage.inject(cut.fault) as said:
-            await stage.last(cut.lasts_s, said)
+        async with stage.inject(cut.fault) as text:
+            await stage.last(cut.lasts_s, text)
             stage.mark("asked")
             try:
                 async with stage.operator_client("us.n1") as client:
@@ -156,23 +158,23 @@ def _only(trial: Trial, workload: str) -> Trial:
     return replace(trial, operations=writes, last_reads=reads)
 
 
-def none_fails(trial: Trial) -> RuleOutcome:
+def check_none_fails(trial: Trial) -> RuleOutcome:
     """Every request to a region that lives is answered."""
     lost_s = trial.head.mark_s("asked") or trial.head.duration_s
     asked = [one for one in trial.operations if one.side == "eu" or one.returned_s < lost_s]
-    return ANSWERED.judge(trial, len(asked), breaches=unanswered(asked))
+    return ANSWERED.judge(trial, len(asked), breaches=blame_unanswered(asked))
 
 
-def within_the_lag(trial: Trial) -> RuleOutcome:
+def check_loss_within_lag(trial: Trial) -> RuleOutcome:
     """Eu lacks only writes of us that were acknowledged within the lag."""
-    lost, lag_s = web_sessions.lost(trial), trial.head.figures.get(LAG)
+    lost, lag_s = web_sessions.find_lost_logins(trial), trial.head.figures.get(LAG)
     asked_s = trial.head.mark_s("asked") or 0.0
     breaches = [
-        Breach(f"{told(one)} is lost, {asked_s - one.returned_s:.2f} s before", (one.index,))
+        Breach(f"{one.label} is lost, {asked_s - one.returned_s:.2f} s before", (one.index,))
         for one in lost
         if one.side == "eu" or (lag_s is not None and one.returned_s < asked_s - lag_s)
     ]
-    unknown = web_sessions.unread(trial)
+    unknown = web_sessions.describe_unread_logins(trial)
     if lag_s is None or lag_s > BEFORE_LOSS_S + _LAG_SLACK_S:
         unknown.append(f"the lag, {lag_s} s, says nothing about an outage of {BEFORE_LOSS_S:g} s")
     oldest_s = max((asked_s - one.returned_s for one in lost), default=0.0)

@@ -12,7 +12,7 @@ from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.moves import by_phase
+from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
@@ -29,7 +29,7 @@ FORGOT: Final = "times that a node had known of the removal, and did no more"
 REMOVED: Final = Rule("a removed node stays removed", is_safety=True)
 
 
-def stays_removed(trial: Trial) -> RuleOutcome:
+def check_stays_removed(trial: Trial) -> RuleOutcome:
     """No node lists the removed one as a member again."""
     back, forgot = (int(trial.head.figures.get(name, 0)) for name in (BACK, FORGOT))
     numbers = {"nodes_that_list_it": back, "times_forgotten": forgot}
@@ -55,8 +55,8 @@ class RemovedNode(Experiment):
         "No node lists the removed one as a member; nothing acknowledged is lost, siblings are"
         " exact, and all keys are on three of the four nodes that are left."
     )
-    safety = (stays_removed,)
-    expect = (by_phase,)
+    safety = (check_stays_removed,)
+    expect = (measure_phases,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         plan = TrialPlan(

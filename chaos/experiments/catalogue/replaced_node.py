@@ -6,7 +6,7 @@ from random import Random
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.rules.coverage import HINT
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.moves import all_answered, what_clients_saw
+from chaos.experiments.measurements.moves import check_all_answered, check_move
 from chaos.experiments.trial.plan import NODES, MembershipChange, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
@@ -34,7 +34,7 @@ class ReplacedNode(Experiment):
     )
     meets = (HINT,)
     predicted = "Two replicas of each key are left, so no request fails during the replacement."
-    expect = (what_clients_saw, all_answered)
+    expect = (check_move, check_all_answered)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         dead = Random(seed).choice(NODES)

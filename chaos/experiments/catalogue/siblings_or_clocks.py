@@ -4,17 +4,22 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, Lanes, Table, observe
+from chaos.checkers.findings import Finding, RequestDiagram, Table, observe
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY_ONE, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import broken, quiet, sent_in
+from chaos.checkers.recordings.windows import fault_free_window, fault_window, requests_in
 from chaos.experiments.catalogue.halves import SIDES, plan_half_split
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.additions import called, left, lost_figure, nothing_lost
+from chaos.experiments.measurements.additions import (
+    check_additions,
+    describe_mode,
+    final_values,
+    measure_loss,
+)
 from chaos.experiments.trial.plan import ClientPlan, LoadSpec, TrialPlan
 from chaos.faults.links import preferred
-from chaos.workloads.elements import SetOutcome, changes, set_outcome
+from chaos.workloads.elements import SetOutcome, find_changes, set_outcome
 from chaos.workloads.set_add import SetAdd
 
 CALM_S: Final = 3.0
@@ -25,7 +30,7 @@ RATE_HZ: Final = 25.0
 LOST: Final = Rule("last write wins loses acknowledged additions", "set")
 
 
-class Variant(NamedTuple):
+class SetVariant(NamedTuple):
     """One way to keep a set. With `is_locked`, additions hold a lock that no split affects."""
 
     mode: ConsistencyMode
@@ -33,7 +38,7 @@ class Variant(NamedTuple):
 
     @property
     def name(self) -> str:
-        return called(self.mode) + ", with a perfect lock" * self.is_locked
+        return describe_mode(self.mode) + ", with a perfect lock" * self.is_locked
 
     @property
     def quorum(self) -> str:
@@ -41,14 +46,14 @@ class Variant(NamedTuple):
         return self.name.partition(", ")[2].replace(", with", " and")
 
     @property
-    def flow(self) -> LoadSpec:
+    def load_spec(self) -> LoadSpec:
         workload = _locked if self.is_locked else SetAdd
         return LoadSpec(workload=workload, mode=self.mode, rate_hz=RATE_HZ, at_random=True)
 
     @property
     def place(self) -> tuple[str, str]:
         """Bucket and key of its set."""
-        [(_, *place)] = self.flow.make().objects()
+        [(_, *place)] = self.load_spec.make().objects()
         return place[0], place[1]
 
     def operations(self, trial: Trial) -> list[Operation]:
@@ -58,7 +63,9 @@ class Variant(NamedTuple):
 
     def outcome(self, trial: Trial) -> SetOutcome:
         """What became of its set."""
-        return set_outcome(self.operations(trial), left(trial, self.place, self.mode.conflicts))
+        return set_outcome(
+            self.operations(trial), final_values(trial, self.place, self.mode.conflicts)
+        )
 
 
 def _locked(mode: ConsistencyMode) -> SetAdd:
@@ -69,25 +76,25 @@ SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
 STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
 
 VARIANTS: Final = (
-    Variant(SLOPPY),
-    Variant(SLOPPY, is_locked=True),
-    Variant(STRICT),
-    Variant(STRICT, is_locked=True),
-    Variant(SLOPPY_ONE),
-    Variant(ConsistencyMode(r=2, w=2, sloppy=True)),
+    SetVariant(SLOPPY),
+    SetVariant(SLOPPY, is_locked=True),
+    SetVariant(STRICT),
+    SetVariant(STRICT, is_locked=True),
+    SetVariant(SLOPPY_ONE),
+    SetVariant(ConsistencyMode(r=2, w=2, sloppy=True)),
 )
 
-Found = Mapping[Variant, SetOutcome]
+Found = Mapping[SetVariant, SetOutcome]
 
 
 @each_trial
-def what_was_lost(trial: Trial) -> Iterator[Finding]:
+def measure_lost_additions(trial: Trial) -> Iterator[Finding]:
     """The additions that each variant lost, and why."""
     found = {each: each.outcome(trial) for each in VARIANTS}
-    kept = nothing_lost(trial, [*_untried(trial, _with(found, Conflicts.SIBLINGS))])
+    kept = check_additions(trial, [*_untried(trial, _with(found, Conflicts.SIBLINGS))])
     yield from (kept, _lost(trial, found), *_lanes(trial, found), _table(trial, found))
     for each, of in found.items():
-        yield lost_figure("additions_lost_percent", each.name, each.mode, of.lost_percent)
+        yield measure_loss("additions_lost_percent", each.name, each.mode, of.lost_percent)
     yield observe(
         "Of {added:addition} acknowledged with siblings {lost} were lost. With last write wins, the"
         " losses were {lost_percent:with}.",
@@ -122,7 +129,7 @@ class SiblingsOrClocks(Experiment):
         " side with fewer of the set's primaries is refused instead; races remain unless a lock"
         " prevents them."
     )
-    expect = (what_was_lost,)
+    expect = (measure_lost_additions,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         clients = [
@@ -130,7 +137,7 @@ class SiblingsOrClocks(Experiment):
             for side, nodes in SIDES.items()
             for node in nodes
         ]
-        load, cut = [variant.flow for variant in VARIANTS], preferred(cuts)
+        load, cut = [variant.load_spec for variant in VARIANTS], preferred(cuts)
         return (plan_half_split(cut, load, CUT_S, clients=clients, calm_s=CALM_S, after_s=CALM_S),)
 
 
@@ -146,12 +153,12 @@ def _lost(trial: Trial, found: Found) -> RuleOutcome:
     return LOST.judge(trial, len(sloppy), numbers, holds=holds, unknown=unknown)
 
 
-def _untried(trial: Trial, found: Iterable[Variant]) -> Iterator[str]:
+def _untried(trial: Trial, found: Iterable[SetVariant]) -> Iterator[str]:
     """Sets to which a side added nothing during the split."""
     for variant in found:
         sides = {
             op.side
-            for op in sent_in(trial, broken(trial))
+            for op in requests_in(trial, fault_window(trial))
             if op.place == variant.place and op.is_write and op.outcome is Outcome.OK
         }
         if missing := sorted(set(trial.head.sides) - sides):
@@ -180,17 +187,17 @@ def _table(trial: Trial, found: Found) -> Table:
     )
 
 
-def _lanes(trial: Trial, found: Found) -> Iterator[Lanes]:
+def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
     """A loss by the split, where the lock rules out races, and one by a race before the split."""
     raced, locked, *_ = VARIANTS
     for variant, how, window in (
-        (locked, "by the split", broken(trial)),
-        (raced, "in a race", quiet(trial)),
+        (locked, "by the split", fault_window(trial)),
+        (raced, "in a race", fault_free_window(trial)),
     ):
         for lost, kept in _forks(variant.operations(trial), found[variant]):
-            if window and window.holds(lost.returned_s):
+            if window and window.contains(lost.returned_s):
                 shown = {lost.based_on, lost.index, kept.based_on, kept.index}
-                yield Lanes(
+                yield RequestDiagram(
                     trial=trial.name,
                     title=f"{variant.name}: how an element was lost {how}",
                     description=f"{lost.client} on side {lost.side} and {kept.client} on side"
@@ -206,7 +213,7 @@ def _lanes(trial: Trial, found: Found) -> Iterator[Lanes]:
 def _forks(own: Sequence[Operation], of: SetOutcome) -> Iterator[tuple[Operation, Operation]]:
     """Pairs of a lost addition and a surviving one whose clients had read the same set."""
     read: dict[int | None, object] = {op.index: op.shown for op in own}
-    writes = {one.write.index: one for one in changes(own)}
+    writes = {one.write.index: one for one in find_changes(own)}
     kept = {read.get(w.write.based_on): w.write for w in writes.values() if w.added & of.survivors}
     for loss in of.losses:
         lost = writes[loss.write].write

@@ -9,13 +9,13 @@ from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.spans import core
+from chaos.checkers.support.spans import inner_span
 from chaos.experiments.experiment import Experiment, all_trials
-from chaos.experiments.measurements.availability import TAIL_S, quantile_ms
+from chaos.experiments.measurements.availability import TAIL_S, latency_quantile_ms
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
-from chaos.report.times import percent_ok
+from chaos.report.times import percent_answered
 from chaos.workloads.redis_clients import REDIS, RedisClients
 from chaos.workloads.registers import Registers
 
@@ -39,12 +39,14 @@ LATENCY_RULE: Final = "requests are about as quick as beside a dead node"
 
 
 @all_trials
-def no_worse_than_dead(trials: Sequence[Trial]) -> Iterator[Finding]:
+def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
     """Compare the trial with a slow node to the trial with a dead node, for HTTP and for Redis."""
     for protocol, mode in (("HTTP", SLOPPY), ("Redis", REDIS)) if len(trials) > 1 else ():
         (sick, dead), asked = trials, _requests(trials[0], mode)
-        answered = percent_ok(asked) or 0.0
-        sick_ms, dead_ms = (quantile_ms(_requests(one, mode), 0.99) or 0.0 for one in trials)
+        answered = percent_answered(asked) or 0.0
+        sick_ms, dead_ms = (
+            latency_quantile_ms(_requests(one, mode), 0.99) or 0.0 for one in trials
+        )
         share, speed = {"answered_percent": answered}, {"p99_ms": sick_ms, "dead_p99_ms": dead_ms}
         rule, holds = Rule(f"{protocol} {ANSWERED}", "request"), answered >= ANSWERED_PERCENT_MIN
         yield rule.judge(sick, len(asked), share, holds=holds)
@@ -61,9 +63,9 @@ def no_worse_than_dead(trials: Sequence[Trial]) -> Iterator[Finding]:
 
 
 def _requests(trial: Trial, mode: ConsistencyMode) -> list[Operation]:
-    from_s, until_s = core(trial.head.faults[0])
+    from_s, until_s = inner_span(trial.head.faults[0])
     window = Window(from_s + NOTICED_S, until_s - TAIL_S)
-    return [op for op in window.of(trial) if op.mode == mode.name]
+    return [op for op in window.select(trial) if op.mode == mode.name]
 
 
 class SickNode(Experiment):
@@ -80,7 +82,7 @@ class SickNode(Experiment):
         f"From {NOTICED_S:g} s on, {ANSWERED_PERCENT_MIN:g} % of the requests are answered,"
         f" and their p99 is at most {P99_FACTOR_MAX} times that beside the dead node."
     )
-    expect = (no_worse_than_dead,)
+    expect = (compare_with_dead_node,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         node = Random(seed).choice(NODES)

@@ -7,16 +7,20 @@ from typing import Final
 from chaos.checkers.findings import Finding, Measurement, Table, observe
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions.availability import READ, WRITE
-from chaos.checkers.predictions.delays import median_ms
+from chaos.checkers.predictions.delays import median_delay_ms
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import Window, quiet
-from chaos.checkers.support.counters import HINTS_STORED, rise
-from chaos.checkers.support.messages import told
-from chaos.checkers.support.objects import placements
-from chaos.checkers.support.spans import core
+from chaos.checkers.recordings.windows import Window, fault_free_window
+from chaos.checkers.support.counters import HINTS_STORED, counter_rise
+from chaos.checkers.support.objects import placements_by_key
+from chaos.checkers.support.spans import inner_span
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import ACTIONS, TAIL_S, quantile_ms, suspicions
+from chaos.experiments.measurements.availability import (
+    ACTIONS,
+    TAIL_S,
+    find_suspicions,
+    latency_quantile_ms,
+)
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
@@ -61,7 +65,7 @@ class _Sorted:
         [fault] = trial.head.faults
         self.trial = trial
         self.slow = min(set.intersection(*(set(link.split(">")) for link in fault.targets)))
-        from_s, until_s = core(fault, trial.head.duration_s)
+        from_s, until_s = inner_span(fault, trial.head.duration_s)
         self.window = Window(from_s, until_s - TAIL_S)
 
     def of(
@@ -70,38 +74,40 @@ class _Sorted:
         """The requests for which it has this role; while it was slow, or in another window."""
         return [
             op
-            for op in (window or self.window).of(self.trial)
+            for op in (window or self.window).select(self.trial)
             if op.mode == mode.name and op.action in ACTIONS[action]
             if op.outcome is Outcome.OK and not op.note and self._role(op) == role
         ]
 
     def added_ms(self, mode: ConsistencyMode, action: str) -> float | None:
         """How much a slow primary raises the median, compared with other keys at the same time."""
-        there, others = (quantile_ms(self.of(role, mode, action), 0.5) for role in _ROLES[:2])
+        there, others = (
+            latency_quantile_ms(self.of(role, mode, action), 0.5) for role in _ROLES[:2]
+        )
         return None if there is None or others is None else there - others
 
     def _role(self, op: Operation) -> str:
-        primaries = placements(self.trial)[op.place].primaries
+        primaries = placements_by_key(self.trial)[op.place].primaries
         if op.is_write and op.node not in primaries and primaries[0] == self.slow:
             return _COORDINATOR
         return _PRIMARY if self.slow in primaries else _NO_PRIMARY
 
 
 @each_trial
-def who_waits(trial: Trial) -> Iterator[Finding]:
+def measure_added_latency(trial: Trial) -> Iterator[Finding]:
     """How much the slow node adds to requests for one, two and three replicas."""
     found = _Sorted(trial)
     window, others = found.window, len(trial.head.nodes) - 1
-    replies = rise(trial, ("requests_from_peers_total",), *window, nodes=[found.slow])
+    replies = counter_rise(trial, ("requests_from_peers_total",), *window, nodes=[found.slow])
     rate_hz = replies / (window.until_s - window.from_s) / others
-    predicted_ms = median_ms(LATENCY_MS, JITTER_MS, rate_hz)
+    predicted_ms = median_delay_ms(LATENCY_MS, JITTER_MS, rate_hz)
     added = {(mode, act): found.added_ms(mode, act) for mode in trial.head.modes for act in ACTIONS}
     yield from (_waits(found), _goes_on(found), _alive(trial, window), _table(found))
     for (mode, action), ms in added.items():
         name = f"a_slow_primary_adds_to_the_median_{action}_ms"
         predicted, tolerance = (predicted_ms, TOLERANCE_MS) if mode == ALL else (None, None)
         yield Measurement(name, ms, predicted, tolerance, group=mode.name)
-    yield Measurement("hints_stored_while_it_was_slow", rise(trial, HINTS_STORED, *window))
+    yield Measurement("hints_stored_while_it_was_slow", counter_rise(trial, HINTS_STORED, *window))
     yield observe(
         "With {node} among the primaries, the median write changed by {write_ms:with}, the median"
         " read by {read_ms:with}. The prediction for three is {predicted_ms}.",
@@ -120,7 +126,7 @@ def _table(found: _Sorted) -> Table:
         " that is the slow node, the write is slow whatever W is.",
         [
             {"": f"{mode.name}, {action}s"}
-            | {"before": _cell(found.of(_PRIMARY, mode, action, quiet(found.trial)))}
+            | {"before": _cell(found.of(_PRIMARY, mode, action, fault_free_window(found.trial)))}
             | {role: _cell(found.of(role, mode, action)) for role in _ROLES}
             for mode in found.trial.head.modes
             for action in ACTIONS
@@ -129,7 +135,7 @@ def _table(found: _Sorted) -> Table:
 
 
 def _cell(operations: Sequence[Operation]) -> tuple[float | None, float | None]:
-    return quantile_ms(operations, 0.5), quantile_ms(operations, 0.99)
+    return latency_quantile_ms(operations, 0.5), latency_quantile_ms(operations, 0.99)
 
 
 def _waits(found: _Sorted) -> RuleOutcome:
@@ -140,7 +146,7 @@ def _waits(found: _Sorted) -> RuleOutcome:
     }
     early = {op: ms for op, ms in took_ms.items() if ms < LEAST_MS}
     breaches = [
-        Breach(f"{told(op)} took only {ms:.0f} ms", (op.index,)) for op, ms in early.items()
+        Breach(f"{op.label} took only {ms:.0f} ms", (op.index,)) for op, ms in early.items()
     ]
     numbers = {"quickest_ms": min(took_ms.values(), default=0), "shortest_delay_ms": LEAST_MS}
     return WAITS.judge(found.trial, len(took_ms), numbers, breaches=breaches)
@@ -153,7 +159,9 @@ def _goes_on(found: _Sorted) -> RuleOutcome:
         for action in ACTIONS
     }
     unknown = [f"there were no {name}" for name, ms in added.items() if ms is None]
-    usual = [quantile_ms(found.of(_NO_PRIMARY, mode, READ), 0.5) or 0.0 for mode in (ONE, TWO)]
+    usual = [
+        latency_quantile_ms(found.of(_NO_PRIMARY, mode, READ), 0.5) or 0.0 for mode in (ONE, TWO)
+    ]
     if max(usual) > BUSY_MS:
         unknown.append(f"other keys took {max(usual):.0f} ms: the machine is too busy to tell")
     numbers = {f"added to {name}_ms": ms for name, ms in added.items()} | {"limit_ms": ADDED_MS_MAX}
@@ -162,8 +170,11 @@ def _goes_on(found: _Sorted) -> RuleOutcome:
 
 
 def _alive(trial: Trial, window: Window) -> RuleOutcome:
-    samples, breaches = suspicions(trial, window)
-    stored, writes = rise(trial, HINTS_STORED, *window), sum(op.is_write for op in window.of(trial))
+    samples, breaches = find_suspicions(trial, window)
+    stored, writes = (
+        counter_rise(trial, HINTS_STORED, *window),
+        sum(op.is_write for op in window.select(trial)),
+    )
     numbers, holds = {"hints_stored": stored, "writes": writes}, stored <= HINTED_SHARE_MAX * writes
     return ALIVE.judge(trial, samples, numbers, breaches=breaches, holds=holds)
 
@@ -190,7 +201,7 @@ class SlowReplica(Experiment):
         "A slow primary adds its median delay to requests with R=3 or W=3: on a busy link more"
         f" than {LATENCY_MS} ms, as bytes do not overtake each other. To others it adds nothing."
     )
-    expect = (who_waits,)
+    expect = (measure_added_latency,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         slow = Random(seed).choice(NODES)

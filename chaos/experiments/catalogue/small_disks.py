@@ -49,7 +49,7 @@ RECOVERS: Final = Rule("the space is free again without an operator")
 
 
 @each_trial
-def space(trial: Trial) -> Iterator[Finding]:
+def check_free_space(trial: Trial) -> Iterator[Finding]:
     """What the writers have counted."""
     figures = trial.head.figures
     refused, recovered_s = figures.get(REFUSED), figures.get(RECOVERED_S)
@@ -84,7 +84,7 @@ class SmallDisks(Experiment):
         "None of the large writes is refused for space, and other buckets lose nothing. After the"
         " heal the space is free again, without an operator."
     )
-    expect = (space,)
+    expect = (check_free_space,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         down = Fault.of("kill", NODES[2])
@@ -137,7 +137,7 @@ class SmallDisks(Experiment):
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
         """Hints are dropped for space, and reads across regions may be stale."""
-        checks = (fault_effects.probes_passed, fault_effects.check, lost_writes.check)
+        checks = (fault_effects.check_probes, fault_effects.check, lost_writes.check)
         return [f(trial) for f in (*checks, resurrection.check, convergence.check, health.check)]
 
 

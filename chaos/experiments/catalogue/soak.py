@@ -9,21 +9,21 @@ from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY_ONE
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET
-from chaos.checkers.rules.last_write_wins import lost_updates
-from chaos.checkers.rules.staleness import by_mode, read_checks, staleness
-from chaos.checkers.support.counters import MENDED, READ_REPAIRS, rise
-from chaos.checkers.support.messages import counted
-from chaos.checkers.support.objects import by_object
-from chaos.experiments.catalogue.soak_plan import ROUND_S, SPARE, draw
+from chaos.checkers.rules.last_write_wins import find_lost_updates
+from chaos.checkers.rules.staleness import check_reads, staleness_by_mode, sum_staleness
+from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter_rise
+from chaos.checkers.support.objects import group_by_key
+from chaos.experiments.catalogue.soak_plan import ROUND_S, SPARE, draw_rounds
 from chaos.experiments.experiment import Experiment, all_trials, each_trial
-from chaos.experiments.measurements.availability import TAIL_S, unanswered
+from chaos.experiments.measurements.availability import TAIL_S, blame_unanswered
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan, crew
 from chaos.experiments.trial.run_plan import play
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
-from chaos.report.times import percent_ok
-from chaos.workloads.write_once import Once
+from chaos.report.times import percent_answered
+from chaos.workloads.write_once import WriteOnce
+from dynamo.core.reports.wording import pluralize
 
 CALM_S: Final = 3.0
 AFTER_S: Final = 6.0
@@ -45,31 +45,33 @@ _FOUND: Final[Mapping[str, tuple[str, ...]]] = {
     "hints delivered": ("hints_delivered_total",),
     "stand-ins asked": ("stand_ins_asked_total",),
     "read repairs": READ_REPAIRS,
-    "keys mended by anti-entropy": MENDED,
+    "keys mended by anti-entropy": KEYS_REPAIRED,
     "tombstones collected": ("tombstones_collected_total",),
     "replies too late": ("replies_late_total",),
 }
 """Counters that should rise in a soak. If none does, the round tested little."""
 
 
-def recovered(trial: Trial) -> RuleOutcome:
+def check_recovery(trial: Trial) -> RuleOutcome:
     """Check that requests are answered again, some seconds after the last fault."""
     quiet_s = trial.head.mark_s("quiet") or 0.0
     since_s = max(quiet_s - WELL_S - TAIL_S, trial.head.mark_s("healed") or 0.0)
     asked = [op for op in trial.operations if since_s <= op.intended_s < quiet_s - TAIL_S]
-    numbers = {"answered_percent": percent_ok(asked), "needed_percent": WELL_PERCENT}
-    return RECOVERED.judge(trial, len(asked), numbers, breaches=unanswered(asked, WELL_PERCENT))
+    numbers = {"answered_percent": percent_answered(asked), "needed_percent": WELL_PERCENT}
+    return RECOVERED.judge(
+        trial, len(asked), numbers, breaches=blame_unanswered(asked, WELL_PERCENT)
+    )
 
 
 @each_trial
 def measure_round(trial: Trial) -> Iterator[Finding]:
     """Whether the cluster recovered, and what the round cost its clients."""
-    yield recovered(trial)
-    yield Measurement("requests_answered_percent", percent_ok(trial.operations))
-    for mode, found in by_mode(read_checks(trial.operations, trial.head.modes)).items():
+    yield check_recovery(trial)
+    yield Measurement("requests_answered_percent", percent_answered(trial.operations))
+    for mode, found in staleness_by_mode(check_reads(trial.operations, trial.head.modes)).items():
         yield Measurement("stale_reads_percent", found.percent, group=mode)
-    if (lost := lost_updates(trial)).acked:
-        yield Measurement("dropped_by_last_write_wins_percent", lost.share)
+    if (lost := find_lost_updates(trial)).acked:
+        yield Measurement("dropped_by_last_write_wins_percent", lost.lost_percent)
     yield Measurement("replicas_equal_after_the_last_request_s", trial.head.converged_after_s)
 
 
@@ -78,7 +80,7 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
     """What was broken, what the nodes did about it, and what clients did."""
     kinds = Counter(fault.kind for trial in trials for fault in trial.head.faults)
     asked = [op for trial in trials for op in trial.operations]
-    seen = [read for trial in trials for read in read_checks(trial.operations, trial.head.modes)]
+    seen = [read for trial in trials for read in check_reads(trial.operations, trial.head.modes)]
     yield observe(
         "{faults:fault} ({kinds}) in {rounds:round}. In the whole run,"
         " {answered_percent} of {requests:request} were answered and {stale_percent} of reads were"
@@ -86,9 +88,9 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         faults=kinds.total(),
         kinds=dict(kinds.most_common()),
         rounds=len(trials),
-        answered_percent=percent_ok(asked),
+        answered_percent=percent_answered(asked),
         requests=len(asked),
-        stale_percent=staleness(seen).percent,
+        stale_percent=sum_staleness(seen).percent,
     )
     if None in (took_s := [trial.head.converged_after_s for trial in trials]):
         yield observe("In one round replicas were not seen equal again.")
@@ -98,7 +100,7 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
     faults = [
         {"round": trial.head.title, "from_s": fault.began.until_s}
         | {"until_s": fault.ended.until_s if fault.ended else "the end"}
-        | {"kind": fault.kind, "what": fault.said}
+        | {"kind": fault.kind, "what": fault.description}
         for trial in trials
         for fault in sorted(trial.head.faults, key=lambda fault: fault.began.until_s)
     ]
@@ -106,11 +108,19 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
     yield Table(
         "What the nodes did about it",
         "Counted by the nodes. If all are zero, the round tested little.",
-        [{"": name, **{t.head.title: rise(t, of) for t in trials}} for name, of in _FOUND.items()],
+        [
+            {"": name, **{t.head.title: counter_rise(t, of) for t in trials}}
+            for name, of in _FOUND.items()
+        ],
     )
     loads = [
-        {"round": trial.head.title, "workload": workload, "mode": mode, "keys": len(by_object(own))}
-        | {"requests": len(own), "answered_percent": percent_ok(own)}
+        {
+            "round": trial.head.title,
+            "workload": workload,
+            "mode": mode,
+            "keys": len(group_by_key(own)),
+        }
+        | {"requests": len(own), "answered_percent": percent_answered(own)}
         for trial in trials
         for workload, mode in sorted({(op.workload, op.mode) for op in trial.operations})
         if (own := [op for op in trial.operations if (op.workload, op.mode) == (workload, mode)])
@@ -156,14 +166,14 @@ class Soak(Experiment):
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         ways = [CutKind(cut) for cut in cuts] or tuple(CutKind)
-        rounds = draw(seed, self._duration_s, [client.name for client in CREW], ways)
+        rounds = draw_rounds(seed, self._duration_s, [client.name for client in CREW], ways)
         return tuple(
             TrialPlan(
                 name=f"round-{number}",
                 title=f"round {number}",
                 modes=tuple(
                     dict.fromkeys(
-                        [flow.mode for flow in drawn.load] + [SLOPPY_ONE] * (drawn.clocks > 0)
+                        [flow.mode for flow in drawn.load] + [SLOPPY_ONE] * (drawn.wrong_clocks > 0)
                     )
                 ),
                 nodes=(*NODES, SPARE) if drawn.change else NODES,
@@ -183,7 +193,7 @@ class Soak(Experiment):
     async def perform(self, stage: TrialContext) -> None:
         _announce(stage)
         clocks = sum(each.fault.kind == "clock" for each in stage.plan.faults)
-        dated = Once(SLOPPY_ONE, keys=_DATED_KEYS * clocks, name="dated")
+        dated = WriteOnce(SLOPPY_ONE, keys=_DATED_KEYS * clocks, name="dated")
         await stage.prepare(dated)
 
         async def date(fault: Fault) -> None:
@@ -198,7 +208,7 @@ def _announce(stage: TrialContext) -> None:
     plan = stage.plan
     settings = ", ".join(f"{name} = {value}" for name, value in plan.node.items())
     flows = {_named(flow): flow.rate_hz for flow in plan.load}
-    for line in (*flows, settings, f"{counted(len(plan.faults), 'fault')} to come"):
+    for line in (*flows, settings, f"{pluralize(len(plan.faults), 'fault')} to come"):
         stage.say(f"drawn: {line}")
     stage.figures |= flows
 
@@ -207,7 +217,7 @@ def _named(flow: LoadSpec) -> str:
     return f"{flow.make().name} on {flow.options['keys']} keys, {flow.mode.name}, steps/s"
 
 
-async def _date(stage: TrialContext, node: str, dated: Once) -> None:
+async def _date(stage: TrialContext, node: str, dated: WriteOnce) -> None:
     """Have the node write values that are never replaced, so their timestamps show its clock."""
     here = [
         key

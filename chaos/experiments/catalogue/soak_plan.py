@@ -24,18 +24,18 @@ from chaos.faults.schedule import (
     ScheduledFault,
     stutter,
 )
-from chaos.workloads.blind import Blind
-from chaos.workloads.cart import Cart
-from chaos.workloads.claims import Claims
-from chaos.workloads.counters import Tallies
+from chaos.workloads.blind import BlindWrites
+from chaos.workloads.cart import ShoppingCarts
+from chaos.workloads.claims import NameClaims
+from chaos.workloads.counters import DataTypeUpdates
 from chaos.workloads.deletes import Deletes
-from chaos.workloads.expiring import Expiring, RivalTtls
-from chaos.workloads.multi_key import LISTED, Batches, Lists
+from chaos.workloads.expiring import ConcurrentTtls, ExpiringValues
+from chaos.workloads.multi_key import LISTED, Batches, KeyLists
 from chaos.workloads.redis_clients import LOOSE, REDIS, RedisClients
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 from chaos.workloads.workload import Workload
-from chaos.workloads.write_once import Once
+from chaos.workloads.write_once import WriteOnce
 
 ROUND_S: Final = 60.0
 """The length of a round, about. Each round has a cluster of its own."""
@@ -57,34 +57,40 @@ class _Work(NamedTuple):
 WORKLOADS: Final[Mapping[str, _Work]] = {
     "registers": _Work(Registers, 1.0, (10, 60)),
     "set-add": _Work(SetAdd, 0.4, (2, 6)),
-    "cart": _Work(Cart, 0.4, (3, 8)),
+    "cart": _Work(ShoppingCarts, 0.4, (3, 8)),
     "deletes": _Work(Deletes, 0.5, (4, 12)),
-    "blind": _Work(Blind, 0.5, (3, 8)),
+    "blind": _Work(BlindWrites, 0.5, (3, 8)),
     "batches": _Work(Batches, 0.1, (8, 20)),
-    "claims": _Work(Claims, 0.4, (3, 8)),
+    "claims": _Work(NameClaims, 0.4, (3, 8)),
 }
 
 _TYPES: Final = (Conflicts.COUNTER, Conflicts.SET)
 _TOKEN: Final = ConsistencyMode(r=1, w=1, sloppy=True, token=True)
 
 FEATURES: Final[Mapping[str, tuple[LoadSpec, ...]]] = {
-    "lists": in_each([LISTED], Lists, 6, keys=20),
+    "lists": in_each([LISTED], KeyLists, 6, keys=20),
     "tokens": in_each([_TOKEN], Deletes, 10, keys=4),
     "loose types": in_each(
-        [ConsistencyMode(r=1, w=1, sloppy=True, conflicts=c) for c in _TYPES], Tallies, 4, keys=3
+        [ConsistencyMode(r=1, w=1, sloppy=True, conflicts=c) for c in _TYPES],
+        DataTypeUpdates,
+        4,
+        keys=3,
     ),
     "strict types": in_each(
-        [ConsistencyMode(r=2, w=3, sloppy=False, conflicts=c) for c in _TYPES], Tallies, 4, keys=3
+        [ConsistencyMode(r=2, w=3, sloppy=False, conflicts=c) for c in _TYPES],
+        DataTypeUpdates,
+        4,
+        keys=3,
     ),
     "sessions": in_each([REDIS], RedisClients, 8, name="sessions", keys=4, by_sentinel=True),
     "counters": in_each([REDIS], RedisClients, 10, name="counters", keys=3),
     "locks": in_each([REDIS], RedisClients, 10, name="locks", keys=240),
     "leases": in_each([REDIS], RedisClients, 24, name="leases", keys=2),
-    "expiry": in_each([LISTED], Expiring, 3, keys=180),
+    "expiry": in_each([LISTED], ExpiringValues, 3, keys=180),
     "loose locks": in_each([LOOSE], RedisClients, 10, name="locks", keys=240),
     "rival TTLs": in_each(
         [ConsistencyMode(r=1, w=1, sloppy=True, conflicts=Conflicts.COUNTER)],
-        RivalTtls,
+        ConcurrentTtls,
         3,
         keys=180,
     ),
@@ -140,12 +146,12 @@ class Round:
     change: MembershipChange | None = None
 
     @property
-    def clocks(self) -> int:
+    def wrong_clocks(self) -> int:
         """How often a clock is wrong."""
         return sum(each.fault.kind == "clock" for each in self.faults)
 
 
-def draw(
+def draw_rounds(
     seed: int,
     duration_s: float,
     clients: Sequence[str],
@@ -232,14 +238,18 @@ def _load(
         r=rng.randint(1, n), w=rng.randint(w_min, n), sloppy=rng.random() < 0.3, n=n
     )
     keys = {"keys": 24 + int(_ONCE_RATE_HZ * burst * lasts_s), "preloaded": 24, "burst": burst}
-    flows.append(LoadSpec(workload=Once, mode=once, rate_hz=_ONCE_RATE_HZ, options=keys))
+    flows.append(LoadSpec(workload=WriteOnce, mode=once, rate_hz=_ONCE_RATE_HZ, options=keys))
     return (*flows, *more)
 
 
 def _fitted(flow: LoadSpec, lasts_s: float, w_min: int) -> LoadSpec:
     """With a W that the round's faults allow, and without values that expire after the load."""
     mode = structs.replace(flow.mode, w=max(flow.mode.w, w_min))
-    ends = {"lasts_s": lasts_s - 2 * TOUCHED_S} if flow.workload in (Expiring, RivalTtls) else {}
+    ends = (
+        {"lasts_s": lasts_s - 2 * TOUCHED_S}
+        if flow.workload in (ExpiringValues, ConcurrentTtls)
+        else {}
+    )
     return replace(flow, mode=mode, options={**flow.options, **ends})
 
 

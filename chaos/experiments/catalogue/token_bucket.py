@@ -5,18 +5,18 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, observe
 from chaos.checkers.outcomes import Rule, RuleOutcome
-from chaos.checkers.recordings.commands import Verb
+from chaos.checkers.recordings.commands import RedisCommand
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import broken, noticed
+from chaos.checkers.recordings.windows import detected_window, fault_window
 from chaos.checkers.rules import commands
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import TAIL_S, outage_s
+from chaos.experiments.measurements.availability import TAIL_S, longest_outage_s
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import AROUND_S, NODES, ClientPlan, TrialPlan, in_each
 from chaos.experiments.trial.run_plan import traffics_of
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
-from chaos.report.times import percent_ok
+from chaos.report.times import percent_answered
 from chaos.workloads.commands import NumberCommands
 from chaos.workloads.redis_clients import REDIS
 
@@ -32,32 +32,32 @@ SERVED_AGAIN: Final = Rule("the key is served again within a second of the kill"
 
 
 @each_trial
-def service(trial: Trial) -> Iterator[Finding]:
+def check_calls_answered(trial: Trial) -> Iterator[Finding]:
     """How many calls the nodes that ran have answered, and the longest time without an answer."""
-    whole, known = broken(trial), noticed(trial)
+    whole, known = fault_window(trial), detected_window(trial)
     if whole is None or known is None:
         yield ANSWERED.judge(trial, unknown="no fault")
         return
     nodes = [node for node in trial.head.nodes if node not in trial.head.faults[0].targets]
-    late = list(known._replace(until_s=known.until_s - TAIL_S).of(trial))
-    shares = {node: percent_ok(op for op in late if op.node == node) or 0.0 for node in nodes}
+    late = list(known._replace(until_s=known.until_s - TAIL_S).select(trial))
+    shares = {node: percent_answered(op for op in late if op.node == node) or 0.0 for node in nodes}
     numbers = {f"through_{node}_percent": share for node, share in shares.items()}
     yield ANSWERED.judge(
         trial, len(late), numbers, holds=min(shares.values()) >= ANSWERED_PERCENT_MIN
     )
-    calls = [op for op in whole.of(trial) if op.node in nodes]
-    pause_s = outage_s([op for op in calls if op.is_answered], whole)
+    calls = [op for op in whole.select(trial) if op.node in nodes]
+    pause_s = longest_outage_s([op for op in calls if op.is_answered], whole)
     if trial.name == KILLED:
         yield SERVED_AGAIN.judge(
             trial, numbers={"outage_s": pause_s}, holds=pause_s <= OUTAGE_S_MAX
         )
-    yield Measurement("answered_since_the_fault_began_percent", percent_ok(calls))
+    yield Measurement("answered_since_the_fault_began_percent", percent_answered(calls))
     yield Measurement("longest_time_without_an_answer_ms", 1000 * pause_s)
     template = "Once it was known that {title}, calls were answered: {answered_percent:through}."
     yield observe(template, title=trial.head.title, answered_percent=shares)
 
 
-def counted_once(trial: Trial) -> RuleOutcome:
+def check_tokens_unique(trial: Trial) -> RuleOutcome:
     """Check that the script calls are linearizable, as the database promises for its updates."""
     return commands.check(trial, [REDIS.name])
 
@@ -76,12 +76,12 @@ class TokenBucketCalls(Experiment):
         "Each node that runs answers 99 % of the calls once the fault is detected. A kill stops"
         " them for less than a second. No token is handed out twice."
     )
-    safety = (counted_once,)
-    expect = (service,)
+    safety = (check_tokens_unique,)
+    expect = (check_calls_answered,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         titles = {cut: f"one link is {PAST[CutKind(cut)]}" for cut in cuts}
-        options = {"keys": 1, "database": 0, "verbs": (Verb.TAKE,)}
+        options = {"keys": 1, "database": 0, "verbs": (RedisCommand.TAKE,)}
         return tuple(
             TrialPlan(
                 name=name,
@@ -105,7 +105,7 @@ class TokenBucketCalls(Experiment):
                 if plan.cut
                 else Fault.of("kill", first)
             )
-            async with stage.inject(fault) as said:
+            async with stage.inject(fault) as text:
                 await stage.wait_until_noticed()
-                await stage.last(CUT_S if plan.cut else KILLED_S, said)
+                await stage.last(CUT_S if plan.cut else KILLED_S, text)
             await stage.last(plan.after_s, "all is mended")

@@ -9,18 +9,17 @@ from chaos.checkers.findings import Finding, Measurement, Observation, Table, me
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import Window, broken, sent_in
-from chaos.checkers.support.messages import told
+from chaos.checkers.recordings.windows import Window, fault_window, requests_in
 from chaos.clusters.host.open_files import open_files
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import TAIL_S, unanswered
+from chaos.experiments.measurements.availability import TAIL_S, blame_unanswered
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
 from chaos.experiments.trial.run_plan import play
 from chaos.faults.fault import Fault
 from chaos.faults.links import Link, Stream, all_links
 from chaos.faults.schedule import ScheduledFault
-from chaos.report.times import percent_ok
+from chaos.report.times import percent_answered
 from chaos.workloads.clients.lab_client import NEVER_RETURNED
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.registers import Registers
@@ -56,14 +55,14 @@ _OPTIONS: Final[Mapping[str, tuple[str, Sequence[int]]]] = {
 
 
 @each_trial
-def errors_and_recovery(trial: Trial) -> Iterator[Finding]:
+def check_errors_and_recovery(trial: Trial) -> Iterator[Finding]:
     """How requests failed while streams were torn, and whether all recovered."""
-    torn, after = sent_in(trial, broken(trial)), _after(trial)
+    torn, after = requests_in(trial, fault_window(trial)), _after(trial)
     failed = [op for op in torn if op.outcome is not Outcome.OK]
     unknown = sum(op.outcome is Outcome.INFO for op in failed)
     yield from (_classified(trial), _recovers(trial), *_closed(trial), _table(failed))
-    yield Measurement("answered_while_streams_were_torn_percent", percent_ok(torn))
-    yield Measurement("answered_afterwards_percent", percent_ok(after))
+    yield Measurement("answered_while_streams_were_torn_percent", percent_answered(torn))
+    yield Measurement("answered_afterwards_percent", percent_answered(after))
     yield from measure(refused=len(failed) - unknown, unknown=unknown)
     yield Observation(
         "Of {requests:request} in {turns:turn}, {answered_while_streams_were_torn_percent} were"
@@ -93,7 +92,7 @@ class TornStreams(Experiment):
         " connections."
     )
     predicted = "Errors of many kinds meanwhile, none afterwards."
-    expect = (errors_and_recovery,)
+    expect = (check_errors_and_recovery,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         among = all_links(NODES)
@@ -108,7 +107,7 @@ class TornStreams(Experiment):
             ),
             faults=[
                 ScheduledFault(fault, at_s=number * (TURN_S + _CHANGE_S), lasts_s=TURN_S)
-                for number, turn in enumerate(turns(Random(seed), among, links - among))
+                for number, turn in enumerate(draw_turns(Random(seed), among, links - among))
                 for fault in turn
             ],
             calm_s=3,
@@ -122,7 +121,7 @@ class TornStreams(Experiment):
         await _count_files(stage, AFTERWARDS)
 
 
-def turns(
+def draw_turns(
     rng: Random, among: Collection[Link], of_clients: Collection[Link]
 ) -> Iterator[list[Fault]]:
     """Equally many turns of each kind, in random order; each hits half of both sets of links."""
@@ -145,12 +144,12 @@ def _after(trial: Trial) -> list[Operation]:
     healed_s, quiet_s = trial.head.mark_s("healed"), trial.head.mark_s("quiet")
     if healed_s is None or quiet_s is None:
         return []
-    return [*Window(healed_s + RECOVERED_S, quiet_s - TAIL_S).of(trial)]
+    return [*Window(healed_s + RECOVERED_S, quiet_s - TAIL_S).select(trial)]
 
 
 def _classified(trial: Trial) -> RuleOutcome:
     odd = [
-        Breach(f"{told(op)}: {op.error or 'no reason given'}", (op.index,))
+        Breach(f"{op.label}: {op.error or 'no reason given'}", (op.index,))
         for op in trial.operations
         if op.error == NEVER_RETURNED
         or op.status == 500
@@ -172,8 +171,8 @@ def _recovers(trial: Trial) -> RuleOutcome:
         for node, seen in sorted(sample.nodes.items())
         if seen["peers_connected"] < peers
     ]
-    numbers = {"answered_percent": percent_ok(asked)}
-    breaches = [*lonely, *unanswered(asked, ANSWERED_MIN)]
+    numbers = {"answered_percent": percent_answered(asked)}
+    breaches = [*lonely, *blame_unanswered(asked, ANSWERED_MIN)]
     unknown = "" if looks else "no sample came afterwards"
     return RECOVERS.judge(trial, len(asked), numbers, breaches=breaches, unknown=unknown)
 
@@ -201,7 +200,7 @@ def _closed(trial: Trial) -> Iterator[RuleOutcome]:
 def _table(failed: Sequence[Operation]) -> Table:
     kinds: dict[tuple[str, int | None], list[Operation]] = {}
     for operation in failed:
-        kinds.setdefault((kind_of(operation), operation.status), []).append(operation)
+        kinds.setdefault((classify_error(operation), operation.status), []).append(operation)
     return Table(
         "Errors by kind",
         "While streams were torn. A write is refused only if none of it can have reached a replica."
@@ -219,7 +218,7 @@ def _table(failed: Sequence[Operation]) -> Table:
     )
 
 
-def kind_of(operation: Operation) -> str:
+def classify_error(operation: Operation) -> str:
     """The kind of error: where the answer ended, or the message without names and numbers."""
     text = operation.error or ""
     for mark, kind in _KINDS_OF_ERROR.items():

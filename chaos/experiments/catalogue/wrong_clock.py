@@ -4,26 +4,25 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, Lanes, Measurement, observe
+from chaos.checkers.findings import Finding, Measurement, RequestDiagram, observe
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.messages import told
-from chaos.checkers.support.missed_writes import acknowledged
-from chaos.checkers.support.objects import by_object
-from chaos.checkers.support.spans import core
+from chaos.checkers.support.missed_writes import acknowledged_writes
+from chaos.checkers.support.objects import group_by_key
+from chaos.checkers.support.spans import inner_span
 from chaos.clusters.host.waiting import until
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.additions import left, nothing_lost
-from chaos.experiments.measurements.availability import suspicions
+from chaos.experiments.measurements.additions import check_additions, final_values
+from chaos.experiments.measurements.availability import find_suspicions
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind, preferred
 from chaos.report.words import percent
-from chaos.workloads.scripted_set_adds import Turns
+from chaos.workloads.scripted_set_adds import ScriptedSetAdds
 
 WRONG, RIGHT = SIDES["A"]
 SLOW, NEAR, FAR = "slow", "near", "far"
@@ -46,7 +45,7 @@ ORDERED: Final = Rule(
 TRUSTED: Final = Rule("no node is suspected because of a wrong clock", "sample", needs_cases=True)
 
 
-class Later(NamedTuple):
+class LaterWrite(NamedTuple):
     """The later of two writes to a key, and whether it `stays` as the final value."""
 
     write: Operation
@@ -55,17 +54,17 @@ class Later(NamedTuple):
 
 
 @each_trial
-def which_write_stays(trial: Trial) -> Iterator[Finding]:
+def measure_surviving_writes(trial: Trial) -> Iterator[Finding]:
     """Whether the later of two writes stayed, by the clock of its node."""
     [_, cut] = trial.head.faults
-    torn, seen = _later(trial, LAST, core(cut)), _later(trial, SEEN, Window(0, math.inf))
+    torn, seen = _later(trial, LAST, inner_span(cut)), _later(trial, SEEN, Window(0, math.inf))
     groups = {
         f"connected, through {WRONG} (slow)": (_by(SLOW, seen), 100.0),
         f"across the split, through {WRONG} (slow)": (_by(SLOW, torn), 0.0),
         f"across the split, through {RIGHT} (right clock)": (_by(NEAR, torn), 100.0),
         f"across the split, through {' '.join(SIDES['B'])}": (_by(FAR, torn), 100.0),
     }
-    kept = nothing_lost(trial)
+    kept = check_additions(trial)
     yield from (kept, _ordered(trial, seen), _trusted(trial, cut), *_lanes(trial, torn))
     yield observe("With last write wins, the later write stayed:")
     for group, (own, predicted) in groups.items():
@@ -103,7 +102,7 @@ class WrongClock(Experiment):
         " do. While connected, all through the slow node stay, because it gives them a later"
         " timestamp than the value that they replace."
     )
-    expect = (which_write_stays,)
+    expect = (measure_surviving_writes,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
@@ -123,8 +122,8 @@ class WrongClock(Experiment):
         )
 
     async def perform(self, stage: TrialContext) -> None:
-        seen = Turns(SEEN, keys=KEYS)
-        torn = [Turns(LAST, keys=KEYS), Turns(SIBLINGS, keys=KEYS)]
+        seen = ScriptedSetAdds(SEEN, keys=KEYS)
+        torn = [ScriptedSetAdds(LAST, keys=KEYS), ScriptedSetAdds(SIBLINGS, keys=KEYS)]
         await stage.prepare(seen, *torn)
         shares = {each: _dealt(stage, each) for each in (seen, *torn)}
         async with stage.inject(Fault.of("clock", WRONG, offset_s=OFF_S)):
@@ -163,7 +162,7 @@ class _Shares(NamedTuple):
         return {SLOW: self.slow_last, NEAR: self.near_last, FAR: self.slow_first}
 
 
-def _dealt(stage: TrialContext, turns: Turns) -> _Shares:
+def _dealt(stage: TrialContext, turns: ScriptedSetAdds) -> _Shares:
     """Assign the keys so that the asked node is a primary and sets the timestamp itself."""
     primaries = {p.key: p.primaries for p in stage.placements.values() if p.bucket == turns.bucket}
     slow = [key for key in turns.keys if WRONG in primaries[key]]
@@ -172,15 +171,15 @@ def _dealt(stage: TrialContext, turns: Turns) -> _Shares:
 
 
 async def _round(
-    stage: TrialContext, saying: str, turns: Mapping[Turns, Mapping[str, Sequence[str]]]
+    stage: TrialContext, saying: str, turns: Mapping[ScriptedSetAdds, Mapping[str, Sequence[str]]]
 ) -> None:
     """Let clients write their keys, and wait for all answers."""
 
     async def is_over() -> bool:
-        return all(each.is_over for each in turns)
+        return all(each.is_round_over for each in turns)
 
     for each, keys in turns.items():
-        each.begin(keys)
+        each.begin_round(keys)
     async with stage.load(
         *(
             Traffic(workload=each, rate_hz=RATE_HZ, clients=(client,))
@@ -192,30 +191,30 @@ async def _round(
         await until(is_over, within_s=ROUND_S_MAX)
 
 
-def _later(trial: Trial, mode: ConsistencyMode, window: Window) -> tuple[Later, ...]:
+def _later(trial: Trial, mode: ConsistencyMode, window: Window) -> tuple[LaterWrite, ...]:
     """For each key, the last two writes in a window, if two clients made them in turn."""
-    own = [op for op in window.of(trial) if op.mode == mode.name]
+    own = [op for op in window.select(trial) if op.mode == mode.name]
     found = []
-    for place, operations in by_object(own).items():
-        acked = [op for op in acknowledged(operations) if op.returned_s <= window.until_s]
+    for place, operations in group_by_key(own).items():
+        acked = [op for op in acknowledged_writes(operations) if op.returned_s <= window.until_s]
         if len(acked) < 2 or acked[-2].client == acked[-1].client:
             continue
         before, last = acked[-2:]
         if before.returned_s < last.invoked_s:
-            texts = left(trial, place, mode.conflicts)
-            found.append(Later(last, before, texts == {last.written}))
+            texts = final_values(trial, place, mode.conflicts)
+            found.append(LaterWrite(last, before, texts == {last.written}))
     return tuple(found)
 
 
-def _by(client: str, later: Sequence[Later]) -> list[Later]:
+def _by(client: str, later: Sequence[LaterWrite]) -> list[LaterWrite]:
     return [one for one in later if one.write.client == client]
 
 
-def _ordered(trial: Trial, seen: Sequence[Later]) -> RuleOutcome:
+def _ordered(trial: Trial, seen: Sequence[LaterWrite]) -> RuleOutcome:
     """All primaries had the earlier write, so the node with the slow clock had it as well."""
     slow = _by(SLOW, seen)
     breaches = [
-        Breach(f"{told(write)} lost to the earlier {told(before)}", (before.index, write.index))
+        Breach(f"{write.label} lost to the earlier {before.label}", (before.index, write.index))
         for write, before, stays in slow
         if not stays
     ]
@@ -225,17 +224,17 @@ def _ordered(trial: Trial, seen: Sequence[Later]) -> RuleOutcome:
 def _trusted(trial: Trial, cut: RecordedFault) -> RuleOutcome:
     """From the node's restart until the split, all nodes see each other as up."""
     settled_s = min((m.at_s for m in trial.head.marks if m.name == "settled"), default=math.inf)
-    samples, breaches = suspicions(trial, Window(settled_s, cut.began.from_s))
+    samples, breaches = find_suspicions(trial, Window(settled_s, cut.began.from_s))
     return TRUSTED.judge(trial, samples, breaches=breaches)
 
 
-def _lanes(trial: Trial, torn: Sequence[Later]) -> Iterator[Lanes]:
+def _lanes(trial: Trial, torn: Sequence[LaterWrite]) -> Iterator[RequestDiagram]:
     lost = next((one for one in _by(SLOW, torn) if not one.stays), None)
     if lost is None:
         return
     write, before = lost.write, lost.before
     own = [op for op in trial.operations if op.place == write.place]
-    yield Lanes(
+    yield RequestDiagram(
         trial=trial.name,
         title=f"How the later write of {write.key} lost",
         description=f"{before.client} wrote #{before.index} on side {before.side} and was told at"

@@ -7,9 +7,8 @@ from chaos.checkers.findings import Measurement
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.support.messages import told
-from chaos.checkers.support.objects import Place, by_object, ending
-from chaos.workloads.elements import SetOutcome, held, set_outcome
+from chaos.checkers.support.objects import Place, final_state_of, group_by_key
+from chaos.workloads.elements import SetOutcome, set_outcome, values_on_primaries
 
 NOTHING_LOST: Final = Rule(
     "with siblings no acknowledged addition is lost", "addition", is_safety=True, needs_cases=True
@@ -18,35 +17,40 @@ NOTHING_LOST: Final = Rule(
 _CALLED: Final = {Conflicts.SIBLINGS: "siblings", Conflicts.LWW: "last write wins"}
 
 
-def called(mode: ConsistencyMode) -> str:
+def describe_mode(mode: ConsistencyMode) -> str:
     """A mode's name with its handling of conflicts first: `last write wins, sloppy 2/2`."""
     quorum = mode.name.removesuffix(f" {mode.conflicts}")
     return f"{_CALLED[mode.conflicts]}, {quorum}"
 
 
-def left(trial: Trial, place: Place, conflicts: Conflicts) -> frozenset[str]:
+def final_values(trial: Trial, place: Place, conflicts: Conflicts) -> frozenset[str]:
     """The values that readers of a key may be shown in the end."""
     if conflicts is Conflicts.SIBLINGS:
-        return held(trial.final, *place)
+        return values_on_primaries(trial.final, *place)
     states = [state for state in trial.final if (state.bucket, state.key) == place]
-    return frozenset(one.text for one in ending(place, states, None, 0).latest if not one.deleted)
+    return frozenset(
+        one.text for one in final_state_of(place, states, None, 0).latest if not one.deleted
+    )
 
 
-def sets_of(trial: Trial, mode: ConsistencyMode) -> list[SetOutcome]:
+def set_outcomes(trial: Trial, mode: ConsistencyMode) -> list[SetOutcome]:
     """What became of each set of a mode; all keys of the trial must be sets."""
-    objects = by_object(op for op in trial.operations if op.mode == mode.name)
-    return [set_outcome(own, left(trial, place, mode.conflicts)) for place, own in objects.items()]
+    objects = group_by_key(op for op in trial.operations if op.mode == mode.name)
+    return [
+        set_outcome(own, final_values(trial, place, mode.conflicts))
+        for place, own in objects.items()
+    ]
 
 
-def nothing_lost(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
+def check_additions(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
     """Every acknowledged addition to a set with siblings is in the union of its final values."""
     operations = {op.index: op for op in trial.operations}
     modes = [mode for mode in trial.head.modes if mode.conflicts is Conflicts.SIBLINGS]
-    found = [one for mode in modes for one in sets_of(trial, mode)]
+    found = [one for mode in modes for one in set_outcomes(trial, mode)]
     added = sum(len(one.acknowledged) for one in found)
     breaches = [
         Breach(
-            f"element {loss.element}, added by {told(operations[loss.write])}, is gone",
+            f"element {loss.element}, added by {operations[loss.write].label}, is gone",
             (loss.write,) if loss.missed_by is None else (loss.write, loss.missed_by),
         )
         for one in found
@@ -55,7 +59,7 @@ def nothing_lost(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
     return NOTHING_LOST.judge(trial, added, breaches=breaches, unknown=unknown)
 
 
-def lost_figure(name: str, group: str, mode: ConsistencyMode, lost: float | None) -> Measurement:
+def measure_loss(name: str, group: str, mode: ConsistencyMode, lost: float | None) -> Measurement:
     """A percentage of lost additions, which is predicted to be 0 with siblings."""
     none = 0.0 if mode.conflicts is Conflicts.SIBLINGS else None
     return Measurement(name, lost, predicted=none, tolerance=none, group=group)

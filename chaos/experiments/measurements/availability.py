@@ -10,11 +10,16 @@ from chaos.checkers.predictions import availability as predictions
 from chaos.checkers.predictions.availability import READ, WRITE, Reaches
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import Window, noticed, sent_in, unnoticed
+from chaos.checkers.recordings.windows import (
+    Window,
+    detected_window,
+    requests_in,
+    undetected_window,
+)
 from chaos.checkers.support.arrivals import OVERFULL
-from chaos.checkers.support.messages import counted, told
-from chaos.report.times import percent_ok, quantile
+from chaos.report.times import percent_answered, quantile
 from chaos.workloads.workload import PRELOAD
+from dynamo.core.reports.wording import pluralize
 
 ASKED: Final = Rule(
     "every mode had requests on every side during the fault", "group", needs_cases=True
@@ -29,23 +34,25 @@ ACTIONS: Final[Mapping[str, Sequence[Action]]] = {
 }
 
 
-def outage_s(answered: Iterable[Operation], window: Window) -> float:
+def longest_outage_s(answered: Iterable[Operation], window: Window) -> float:
     """The longest time in which none of these requests returned, from the start of a window."""
     instants_s = sorted([*window, *(one.returned_s for one in answered)])
     return max(later - earlier for earlier, later in pairwise(instants_s))
 
 
-def quantile_ms(operations: Iterable[Operation], share: float) -> float | None:
+def latency_quantile_ms(operations: Iterable[Operation], share: float) -> float | None:
     """A quantile of the latency of answered requests, in milliseconds."""
     return quantile([1000 * op.latency_s for op in operations if op.outcome is Outcome.OK], share)
 
 
-def unanswered(requests: Sequence[Operation], answered_percent_min: float = 100) -> list[Breach]:
+def blame_unanswered(
+    requests: Sequence[Operation], answered_percent_min: float = 100
+) -> list[Breach]:
     """A breach for each request without an answer, unless enough of them had one."""
-    if (percent_ok(requests) or 0.0) >= answered_percent_min:
+    if (percent_answered(requests) or 0.0) >= answered_percent_min:
         return []
     failed = (op for op in requests if not op.is_answered)
-    return [Breach(f"{told(op)}: {op.error or op.status}", (op.index,)) for op in failed]
+    return [Breach(f"{op.label}: {op.error or op.status}", (op.index,)) for op in failed]
 
 
 def load_end_s(trial: Trial) -> float:
@@ -53,7 +60,7 @@ def load_end_s(trial: Trial) -> float:
     return trial.head.mark_s("quiet") or trial.head.duration_s
 
 
-def suspicions(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
+def find_suspicions(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
     """The number of samples in a window, and each case of a node that saw another as down."""
     members = len(trial.head.nodes)
     samples = [one for one in trial.samples if window.from_s <= one.at_s <= window.until_s]
@@ -65,7 +72,7 @@ def suspicions(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
     ]
 
 
-def all_up_s(trial: Trial, from_s: float) -> float | None:
+def all_up_since_s(trial: Trial, from_s: float) -> float | None:
     """The first sample after an instant from which all nodes always saw each other as up."""
     members, since_s = len(trial.head.nodes), None
     for sample in reversed([one for one in trial.samples if one.at_s >= from_s]):
@@ -75,14 +82,14 @@ def all_up_s(trial: Trial, from_s: float) -> float | None:
     return since_s
 
 
-def as_the_ring_says(trials: Sequence[Trial], *, tail_s: float = TAIL_S) -> Findings:
+def check_predicted_availability(trials: Sequence[Trial], *, tail_s: float = TAIL_S) -> Findings:
     """Compares the requests answered during a fault with what the keys' placement allows."""
-    rows = availability(trials, tail_s=tail_s)
-    rules = [asked_everywhere(trial, rows) for trial in trials if trial.head.faults]
+    rows = measure_availability(trials, tail_s=tail_s)
+    rules = [check_all_sides_asked(trial, rows) for trial in trials if trial.head.faults]
     return collect_findings([observe("{availability}"), *rules, *rows])
 
 
-def availability(
+def measure_availability(
     trials: Iterable[Trial], reaches: Reaches | None = None, *, tail_s: float = TAIL_S
 ) -> tuple[Availability, ...]:
     """The percentage of each side's requests that were answered once a fault was detected.
@@ -95,7 +102,7 @@ def availability(
     return tuple(
         row
         for trial in trials
-        for reached_ in (reaches or predictions.reached(trial),)
+        for reached_ in (reaches or predictions.reach_in_trial(trial),)
         for mode in trial.head.modes
         for side in (*trial.head.sides, "roaming")
         for action in ACTIONS
@@ -111,13 +118,13 @@ def _row(
     def asked(window: Window | None) -> list[Operation]:
         return [
             op
-            for op in sent_in(trial, window)
+            for op in requests_in(trial, window)
             if (op.mode, op.side) == group and op.action in ACTIONS[action] and op.error != OVERFULL
         ]
 
-    known = noticed(trial)
+    known = detected_window(trial)
     counted = asked(known and known._replace(until_s=known.until_s - tail_s))
-    measured = percent_ok(counted)
+    measured = percent_answered(counted)
     if measured is None:
         return None
     return Availability(
@@ -126,15 +133,15 @@ def _row(
         side=side,
         action=action,
         measured=measured,
-        measured_before=percent_ok(asked(unnoticed(trial))),
+        measured_before=percent_answered(asked(undetected_window(trial))),
         predicted=predictions.predicted_percent(
-            predictions.asked_in(counted, action), trial.head.placements, mode, action, reaches
+            predictions.count_targets(counted, action), trial.head.placements, mode, action, reaches
         ),
         requests=len(counted),
     )
 
 
-def asked_everywhere(trial: Trial, rows: Iterable[Availability]) -> RuleOutcome:
+def check_all_sides_asked(trial: Trial, rows: Iterable[Availability]) -> RuleOutcome:
     """Checks that each mode and side had requests during the fault, and a prediction for them."""
     own = {(row.mode, row.side, row.action): row for row in rows if row.trial == trial.name}
     asked = {
@@ -145,6 +152,6 @@ def asked_everywhere(trial: Trial, rows: Iterable[Availability]) -> RuleOutcome:
     }
     unknown = [f"no {a} in mode {m} on side {s}" for m, s, a in sorted(asked - own.keys())]
     if unpredicted := sum(row.predicted is None for row in own.values()):
-        unknown.append(f"nothing is predicted for {counted(unpredicted, 'group')} of requests")
+        unknown.append(f"nothing is predicted for {pluralize(unpredicted, 'group')} of requests")
     fewest = min((row.requests for row in own.values()), default=0)
     return ASKED.judge(trial, len(own), {"fewest_requests": fewest}, unknown=unknown)

@@ -9,37 +9,37 @@ from typing import NamedTuple
 
 from chaos.checkers.recordings.recording import Operation, Outcome
 from chaos.checkers.support.causality import Causality
-from chaos.workloads.elements import changes, elements
+from chaos.workloads.elements import decode_elements, find_changes
 
 
-class Return(NamedTuple):
+class ReturnedItem(NamedTuple):
     """An item whose removal was acknowledged, and that is there in the end.
 
     Attributes:
-        removal: the write that removed it. Of several, the first without a keeper, else the last.
-        keeper: a write with the item that was concurrent with the removal, if there is one.
-        joined: the first read that had seen the removal and showed the item again, if any did.
+        removal: the write that removed it. Of several, the first unexplained, else the last.
+        concurrent_write: a write with the item that was concurrent with the removal, if any.
+        merging_read: the first read that knew of the removal and showed the item, if any.
     """
 
     item: str
     removal: Operation
-    keeper: Operation | None
-    joined: Operation | None
+    concurrent_write: Operation | None
+    merging_read: Operation | None
 
 
-def returns(
+def explain_returns(
     operations: Sequence[Operation], values: Collection[str], returned: Iterable[str]
-) -> Iterator[Return]:
+) -> Iterator[ReturnedItem]:
     """How the `returned` items came back into one cart, from its operations and final values."""
     order = Causality(operations)
-    removals = [(change.write, change.removed) for change in changes(operations)]
+    removals = [(change.write, change.removed) for change in find_changes(operations)]
     for item in sorted(returned, key=int):
         found = [
             _return(operations, order, values, item, write)
             for write, removed in removals
             if item in removed and write.outcome is Outcome.OK
         ]
-        yield next((one for one in found if one.keeper is None), found[-1])
+        yield next((one for one in found if one.concurrent_write is None), found[-1])
 
 
 def _return(
@@ -48,13 +48,13 @@ def _return(
     values: Collection[str],
     item: str,
     removal: Operation,
-) -> Return:
+) -> ReturnedItem:
     joined = _joined(operations, order, removal, item)
     beside = values if joined is None or joined.shown is None else joined.shown
     keepers = _keepers(order, removal, item)
     shown = (keeper for keeper in keepers if keeper.written in beside)
     keeper = next(shown, keepers[0] if keepers else None)
-    return Return(item=item, removal=removal, keeper=keeper, joined=joined)
+    return ReturnedItem(item=item, removal=removal, concurrent_write=keeper, merging_read=joined)
 
 
 def _keepers(order: Causality, removal: Operation, item: str) -> list[Operation]:
@@ -65,7 +65,7 @@ def _keepers(order: Causality, removal: Operation, item: str) -> list[Operation]
         for write in order.writes
         if write.outcome is not Outcome.FAIL
         and write.written is not None
-        and item in elements((write.written,))
+        and item in decode_elements((write.written,))
         and write.index not in known
         and removal.index not in order.certain_ancestors(write.index)
     ]
@@ -79,7 +79,7 @@ def _joined(
         if (
             operation.shown
             and removal.index in order.certainly_covered(operation.index)
-            and item in elements(operation.shown)
+            and item in decode_elements(operation.shown)
         ):
             return operation
     return None

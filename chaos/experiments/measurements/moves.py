@@ -8,18 +8,18 @@ from chaos.checkers.findings import Finding, Measurement, Observation, Table, ob
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.rules.staleness import read_checks, within
+from chaos.checkers.rules.staleness import check_reads, reads_in_window
 from chaos.checkers.support.arrivals import OVERFULL
-from chaos.checkers.support.spans import extent
+from chaos.checkers.support.spans import outer_span
 from chaos.experiments.experiment import each_trial
-from chaos.experiments.measurements.availability import quantile_ms, unanswered
-from chaos.report.times import percent_ok
+from chaos.experiments.measurements.availability import blame_unanswered, latency_quantile_ms
+from chaos.report.times import percent_answered
 
 ENDED: Final = Rule("the move ends, and every node that serves holds keys", "node")
 ANSWERED: Final = Rule("every request is answered", "request", needs_cases=True)
 
 
-def phases(trial: Trial) -> dict[str, Window]:
+def split_into_phases(trial: Trial) -> dict[str, Window]:
     """The parts of a trial, by whether faults lasted and whether partitions moved."""
     head = trial.head
     if not head.faults:
@@ -38,12 +38,12 @@ def phases(trial: Trial) -> dict[str, Window]:
 
 def _faulty(trial: Trial) -> Window:
     """From when the lab began to make the first fault until it had undone the last."""
-    spans = [extent(fault, trial.head.duration_s) for fault in trial.head.faults]
+    spans = [outer_span(fault, trial.head.duration_s) for fault in trial.head.faults]
     return Window(min(span.from_s for span in spans), max(span.until_s for span in spans))
 
 
 @each_trial
-def by_phase(trial: Trial) -> Iterator[Finding]:
+def measure_phases(trial: Trial) -> Iterator[Finding]:
     """How requests went before, during and after the faults."""
     if trial.head.faults:
         template = "From the first fault to the end of the last ({title}, {from_s} to {until_s}):"
@@ -53,7 +53,7 @@ def by_phase(trial: Trial) -> Iterator[Finding]:
 
 
 @each_trial
-def what_clients_saw(trial: Trial) -> Iterator[Finding]:
+def check_move(trial: Trial) -> Iterator[Finding]:
     """Whether the move ended, and how requests went in each phase."""
     head, took_s = trial.head, _took_s(trial)
     serving = {state.node for state in trial.final}
@@ -69,11 +69,11 @@ def what_clients_saw(trial: Trial) -> Iterator[Finding]:
 
 
 @each_trial
-def all_answered(trial: Trial) -> Iterator[Finding]:
+def check_all_answered(trial: Trial) -> Iterator[Finding]:
     """No request fails once the members are changed, or else once the fault is there."""
     since_s = trial.head.mark_s("ordered") or trial.head.mark_s("broken") or 0.0
-    asked = _sent(Window(since_s, trial.head.duration_s).of(trial))
-    yield ANSWERED.judge(trial, len(asked), {"from_s": since_s}, breaches=unanswered(asked))
+    asked = _sent(Window(since_s, trial.head.duration_s).select(trial))
+    yield ANSWERED.judge(trial, len(asked), {"from_s": since_s}, breaches=blame_unanswered(asked))
 
 
 def _took_s(trial: Trial) -> float | None:
@@ -86,14 +86,14 @@ def _sent(operations: Iterable[Operation]) -> list[Operation]:
 
 
 def _stale(trial: Trial, window: Window, mode: str, side: str | None = None) -> int:
-    reads = within(read_checks(trial.operations, trial.head.modes), *window)
+    reads = reads_in_window(check_reads(trial.operations, trial.head.modes), *window)
     return sum(read.is_stale for read in reads if read.mode == mode and side in (None, read.side))
 
 
 def _by_mode(trial: Trial, window: Window) -> Iterator[Observation]:
     template = "With {mode}, {answered} of {sent} requests were answered ({stale:stale read})."
     for mode in (mode.name for mode in trial.head.modes):
-        if asked := _sent(op for op in window.of(trial) if op.mode == mode):
+        if asked := _sent(op for op in window.select(trial) if op.mode == mode):
             answered, stale = sum(op.is_answered for op in asked), _stale(trial, window, mode)
             yield observe(template, mode=mode, answered=answered, sent=len(asked), stale=stale)
 
@@ -107,16 +107,18 @@ def _table(trial: Trial) -> Table:
             "side": side,
             "requests": len(asked),
         }
-        | {"answered_percent": percent_ok(asked)}
+        | {"answered_percent": percent_answered(asked)}
         | {
             "stale_reads": _stale(trial, window, mode.name, side),
-            "p99_ms": quantile_ms(asked, 0.99),
+            "p99_ms": latency_quantile_ms(asked, 0.99),
         }
-        for phase, window in phases(trial).items()
+        for phase, window in split_into_phases(trial).items()
         for mode in trial.head.modes
         for side in trial.head.sides or ["all"]
         if (
-            asked := _sent(op for op in window.of(trial) if (op.mode, op.side) == (mode.name, side))
+            asked := _sent(
+                op for op in window.select(trial) if (op.mode, op.side) == (mode.name, side)
+            )
         )
     ]
     return Table(

@@ -4,36 +4,42 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, Table, observe
-from chaos.checkers.predictions.availability import asked_in, predicted_percent, reached
+from chaos.checkers.predictions.availability import count_targets, predicted_percent, reach_in_trial
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window, noticed, sent_in
-from chaos.checkers.rules.staleness import ReadCheck, by_mode, by_mode_and_side, read_checks, within
-from chaos.checkers.support.counters import rise
+from chaos.checkers.recordings.windows import Window, detected_window, requests_in
+from chaos.checkers.rules.staleness import (
+    ReadCheck,
+    check_reads,
+    reads_in_window,
+    staleness_by_mode,
+    staleness_by_side,
+)
+from chaos.checkers.support.counters import counter_rise
 from chaos.experiments.experiment import all_trials, each_trial
 from chaos.experiments.measurements.availability import ACTIONS, TAIL_S
-from chaos.report.times import percent_ok
+from chaos.report.times import percent_answered
 
 OPINIONS: Final = ("opinions_changed_total",)
 
 _LOOKS_MIN: Final = 3
 
 
-def known(trial: Trial) -> Window | None:
+def steady_split_window(trial: Trial) -> Window | None:
     """While every node had detected the split, without the very end."""
-    window = noticed(trial)
+    window = detected_window(trial)
     return window and window._replace(until_s=window.until_s - TAIL_S)
 
 
-def by_coordinator(trial: Trial, action: str) -> Table:
+def tabulate_by_node(trial: Trial, action: str) -> Table:
     """The percentage of requests that each node answered, beside the prediction."""
-    window, reaches = known(trial), reached(trial)
-    asked = [op for op in sent_in(trial, window) if op.action in ACTIONS[action]]
+    window, reaches = steady_split_window(trial), reach_in_trial(trial)
+    asked = [op for op in requests_in(trial, window) if op.action in ACTIONS[action]]
 
     def cell(node: str, mode: ConsistencyMode) -> tuple[float | None, float | None]:
         own = [op for op in asked if (op.node, op.mode) == (node, mode.name)]
-        sent, placed = asked_in(own, action), trial.head.placements
-        return percent_ok(own), predicted_percent(sent, placed, mode, action, reaches)
+        sent, placed = count_targets(own, action), trial.head.placements
+        return percent_answered(own), predicted_percent(sent, placed, mode, action, reaches)
 
     nodes = trial.head.nodes
     return Table(
@@ -49,9 +55,9 @@ def by_coordinator(trial: Trial, action: str) -> Table:
 
 
 @all_trials
-def stale_by_side(trials: Sequence[Trial]) -> Iterator[Finding]:
+def measure_stale_reads(trials: Sequence[Trial]) -> Iterator[Finding]:
     """How many percent of the reads on each side were stale once the split was detected."""
-    stale = by_mode(read for trial in trials for read in _seen(trial))
+    stale = staleness_by_mode(read for trial in trials for read in _seen(trial))
     yield observe(
         "Stale reads from the detection of the split to its end: {stale_percent:with}.",
         stale_percent={mode: of.percent for mode, of in stale.items() if of.stale},
@@ -59,7 +65,7 @@ def stale_by_side(trials: Sequence[Trial]) -> Iterator[Finding]:
     shares = {
         (trial.name, *group): (one.percent, one.reads)
         for trial in trials
-        for group, one in by_mode_and_side(_seen(trial)).items()
+        for group, one in staleness_by_side(_seen(trial)).items()
     }
     sides = [(trial.name, side) for trial in trials for side in trial.head.sides]
     yield Table(
@@ -75,27 +81,29 @@ def stale_by_side(trials: Sequence[Trial]) -> Iterator[Finding]:
 
 
 def _seen(trial: Trial) -> Sequence[ReadCheck]:
-    window = known(trial)
-    return within(read_checks(trial.operations, trial.head.modes), *window) if window else ()
+    window = steady_split_window(trial)
+    return (
+        reads_in_window(check_reads(trial.operations, trial.head.modes), *window) if window else ()
+    )
 
 
-def changes_a_minute(trial: Trial) -> float | None:
+def status_changes_per_minute(trial: Trial) -> float | None:
     """How often a node marked another up or down during a steady split, per minute.
 
     None if there are too few samples. The first is skipped: it may predate the detection.
     """
-    window = noticed(trial)
+    window = detected_window(trial)
     looks_s = [s.at_s for s in trial.samples if window and window.from_s <= s.at_s < window.until_s]
     if len(looks_s) < _LOOKS_MIN:
         return None
     _, from_s, *_, until_s = looks_s
-    changed = rise(trial, OPINIONS, from_s, until_s)
+    changed = counter_rise(trial, OPINIONS, from_s, until_s)
     return 60 * changed / (until_s - from_s) / len(trial.head.nodes)
 
 
 @each_trial
-def soon_known(trial: Trial) -> Iterator[Finding]:
+def measure_detection(trial: Trial) -> Iterator[Finding]:
     """How long it took from the cut until every node acted on it."""
-    window, begun_s = noticed(trial), trial.head.faults[0].began.until_s
+    window, begun_s = detected_window(trial), trial.head.faults[0].began.until_s
     took_s = None if window is None else window.from_s - begun_s
     yield Measurement("until_every_node_had_detected_the_split_s", took_s)

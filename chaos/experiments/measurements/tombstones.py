@@ -5,10 +5,10 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.support.causality import Causality
-from chaos.checkers.support.messages import at, told
-from chaos.checkers.support.missed_writes import is_read
-from chaos.checkers.support.objects import Place, by_object, states_by_place
-from chaos.workloads.scripted_deletes import LOOK
+from chaos.checkers.support.messages import key_path
+from chaos.checkers.support.missed_writes import is_answered_read
+from chaos.checkers.support.objects import Place, group_by_key, states_by_key
+from chaos.workloads.scripted_deletes import FINAL_READ
 from chaos.workloads.workload import PRELOAD
 
 FORGOTTEN_S_MAX: Final = 60.0
@@ -32,24 +32,24 @@ WAITS: Final = Rule(
 FORGETS: Final = Rule("all tombstones are collected in the end")
 
 
-def rules(trial: Trial) -> tuple[RuleOutcome, ...]:
+def check_deletes(trial: Trial) -> tuple[RuleOutcome, ...]:
     """What must hold of deletions, in one trial."""
     return (_never_shown(trial), _all_there(trial), _waits(trial), _forgets(trial))
 
 
-def deleted_places(trial: Trial) -> set[Place]:
+def deleted_keys(trial: Trial) -> set[Place]:
     """The objects that somebody deleted."""
     return {operation.place for operation in trial.operations if _is_deletion(operation)}
 
 
-def without_value(trial: Trial) -> set[Place]:
+def keys_without_value(trial: Trial) -> set[Place]:
     """The keys that had only a tombstone when the faults were over."""
     forgotten_s = trial.head.mark_s(FORGOTTEN) or float("inf")
     puts = (op for op in trial.operations if op.action is Action.PUT and op.note != PRELOAD)
-    return deleted_places(trial) - {put.place for put in puts if put.invoked_s <= forgotten_s}
+    return deleted_keys(trial) - {put.place for put in puts if put.invoked_s <= forgotten_s}
 
 
-def forgotten_after_s(trial: Trial) -> float | None:
+def collected_after_s(trial: Trial) -> float | None:
     """From the end of the last fault until no tombstone was left."""
     forgotten_s, healed_s = trial.head.mark_s(FORGOTTEN), trial.head.mark_s("healed")
     return None if forgotten_s is None or healed_s is None else forgotten_s - healed_s
@@ -60,11 +60,11 @@ def reads_after_deletion(trial: Trial) -> list[Operation]:
     deleted_s: dict[Place, float] = {}
     for operation in filter(_is_deletion, trial.operations):
         deleted_s.setdefault(operation.place, operation.returned_s)
-    reads = filter(is_read, trial.operations)
+    reads = filter(is_answered_read, trial.operations)
     return [read for read in reads if read.invoked_s > deleted_s.get(read.place, float("inf"))]
 
 
-def shown_again(trial: Trial) -> dict[int, Breach]:
+def find_resurrections(trial: Trial) -> dict[int, Breach]:
     """Reads that showed a value deleted before they began, by their index.
 
     Strict quorums with R + W > N never may. Others may until the tombstone has been collected.
@@ -72,24 +72,24 @@ def shown_again(trial: Trial) -> dict[int, Breach]:
     overlap = {mode.name for mode in trial.head.modes if mode.overlaps}
     forgotten_s = trial.head.mark_s(FORGOTTEN) or float("inf")
     found: dict[int, Breach] = {}
-    for operations in by_object(trial.operations).values():
+    for operations in group_by_key(trial.operations).values():
         causality = Causality(operations)
         for delete in filter(_is_deletion, operations):
             gone = causality.certain_ancestors(delete.index)
             from_s = delete.returned_s if delete.mode in overlap else forgotten_s
             for read in operations:
                 writers = map(causality.writers_of, read.shown or ())
-                if not is_read(read) or read.invoked_s < from_s:
+                if not is_answered_read(read) or read.invoked_s < from_s:
                     continue
                 if any(of_one and gone.issuperset(of_one) for of_one in writers):
-                    said = f"{told(read)} showed the value that {told(delete)} had removed"
-                    found[read.index] = Breach(said, (delete.index, read.index))
+                    text = f"{read.label} showed the value that {delete.label} had removed"
+                    found[read.index] = Breach(text, (delete.index, read.index))
     return found
 
 
 def _never_shown(trial: Trial) -> RuleOutcome:
     reads = reads_after_deletion(trial)
-    return NEVER_SHOWN.judge(trial, len(reads), breaches=shown_again(trial).values())
+    return NEVER_SHOWN.judge(trial, len(reads), breaches=find_resurrections(trial).values())
 
 
 def _all_there(trial: Trial) -> RuleOutcome:
@@ -100,7 +100,7 @@ def _all_there(trial: Trial) -> RuleOutcome:
         texts |= {value.text for value in state.values if state.primary and not value.deleted}
     looks = [*filter(_is_look, trial.operations)]
     breaches = [
-        Breach(f"{told(look)} did not show what the primaries hold", (look.index,))
+        Breach(f"{look.label} did not show what the primaries hold", (look.index,))
         for look in looks
         if set(look.shown or ()) != held.get(look.place, set())
     ]
@@ -115,13 +115,13 @@ def _waits(trial: Trial) -> RuleOutcome:
 def _forgets(trial: Trial) -> RuleOutcome:
     """In the end nothing is left of a deleted key, on any node."""
     left = [
-        Breach(f"{state.node} still holds a tombstone of {at(place)}", (), place, state.node)
-        for place, states in states_by_place(trial).items()
+        Breach(f"{state.node} still holds a tombstone of {key_path(place)}", (), place, state.node)
+        for place, states in states_by_key(trial).items()
         if all(value.deleted for state in states for value in state.values)
         for state in states
         if state.values
     ]
-    after_s = forgotten_after_s(trial)
+    after_s = collected_after_s(trial)
     numbers = {"all_gone_after_s": after_s, "limit_s": FORGOTTEN_S_MAX}
     return FORGETS.judge(trial, numbers=numbers, breaches=left, holds=after_s is not None)
 
@@ -131,4 +131,4 @@ def _is_deletion(operation: Operation) -> bool:
 
 
 def _is_look(operation: Operation) -> bool:
-    return operation.note == LOOK and operation.outcome is Outcome.OK
+    return operation.note == FINAL_READ and operation.outcome is Outcome.OK

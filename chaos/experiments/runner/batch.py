@@ -10,22 +10,22 @@ from pathlib import Path
 from rich.console import Console
 
 from chaos.checkers.findings import Judgement
-from chaos.checkers.outcomes import Verdict, overall
-from chaos.checkers.recordings.recording import Recording, load, read_run
+from chaos.checkers.outcomes import Verdict, worst_verdict
+from chaos.checkers.recordings.recording import Recording, load_recording, read_run
 from chaos.clusters.host.packages import missing
 from chaos.clusters.proxies.toxiproxy.install import toxiproxy
 from chaos.errors import RecordingError, SettingError
-from chaos.experiments.catalogue.index import SETS, named
+from chaos.experiments.catalogue.index import SETS, find_experiments
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner import files, real_run
-from chaos.experiments.runner.judging import judge, notes, spoiled
+from chaos.experiments.runner.judging import find_anomalies, judge_run, why_invalid
 from chaos.experiments.runner.progress import Bar
 from chaos.experiments.runner.real_run import RunRequest
 from chaos.experiments.trial.deployments.deployment import Wiring
 from chaos.experiments.trial.deployments.startup import DEPLOYMENTS
 from chaos.faults.links import all_links
 from chaos.report import terminal
-from chaos.report.build import build, export
+from chaos.report.build import build_report, export_judgement
 from dynamo.process.installation import command_for_extra
 
 
@@ -82,7 +82,7 @@ async def perform(batch: Batch, console: Console) -> Verdict:
         for order in orders:
             bar.of(order.experiment)
             recording = await real_run.run(
-                order, api, version, bar, spoiled=partial(spoiled, order.experiment)
+                order, api, version, bar, spoiled=partial(why_invalid, order.experiment)
             )
             bar.say("judging, and drawing the report")
             judgements.append(_report(order.experiment, recording, order.directory, console))
@@ -113,8 +113,10 @@ def _conclude(
     if len(judgements) > 1:
         from chaos.report.overview import build_overview  # needs the optional packages
 
-        terminal.summarise(console, title, judgements, build_overview(title, judgements, directory))
-    return overall(judgement.verdict for judgement in judgements)
+        terminal.show_overview(
+            console, title, judgements, build_overview(title, judgements, directory)
+        )
+    return worst_verdict(judgement.verdict for judgement in judgements)
 
 
 def _require_possible(order: RunRequest) -> None:
@@ -143,7 +145,7 @@ def _runs_in(directory: Path) -> tuple[str, list[Path]]:
     if (directory / "take.json").exists():
         return "", [directory.resolve().parent]
     for name in SETS:
-        runs = [directory / experiment.name for experiment in named(name)]
+        runs = [directory / experiment.name for experiment in find_experiments(name)]
         if kept := [run for run in runs if (run / "run.json").exists()]:
             return name, kept
     return "", [directory]
@@ -176,16 +178,18 @@ def report(directory: Path, console: Console) -> Verdict:
     """
     name, runs = _runs_in(directory)
     judgements = [_report_again(run, console) for run in runs]
-    if name and len(runs) < len(named(name)):
-        console.print(f"\n{name} is incomplete: {len(runs)} of {len(named(name))} experiments ran")
-        return overall([Verdict.INVALID, *(judgement.verdict for judgement in judgements)])
+    if name and len(runs) < len(find_experiments(name)):
+        console.print(
+            f"\n{name} is incomplete: {len(runs)} of {len(find_experiments(name))} experiments ran"
+        )
+        return worst_verdict([Verdict.INVALID, *(judgement.verdict for judgement in judgements)])
     return _conclude(name, judgements, directory, console)
 
 
 def _report_again(directory: Path, console: Console) -> Judgement:
-    recording = load(directory)
+    recording = load_recording(directory)
     kept = files.saved_copy_path(directory, name := recording.run.experiment)
-    [experiment] = [files.read_experiment(kept)] if kept.exists() else named(name)
+    [experiment] = [files.read_experiment(kept)] if kept.exists() else find_experiments(name)
     try:
         return _report(experiment, recording, directory, console)
     except (AssertionError, LookupError, RuntimeError, StopIteration, ValueError) as error:
@@ -198,15 +202,15 @@ def _report(
     experiment: Experiment, recording: Recording, directory: Path, console: Console
 ) -> Judgement:
     files.keep(experiment, directory)
-    judgement = judge(experiment, recording)
+    judgement = judge_run(experiment, recording)
     if missing():
-        export(judgement, directory)
-        terminal.show(console, recording, judgement, None)
+        export_judgement(judgement, directory)
+        terminal.show_judgement(console, recording, judgement, None)
         remedy = (
             f"{command_for_extra('chaos')} && dynamo chaos report {shlex.quote(str(directory))}"
         )
         console.print(f"For the pictures: {remedy}", markup=False, highlight=False, soft_wrap=True)
         return judgement
-    path = build(recording, judgement, directory, notes(recording))
-    terminal.show(console, recording, judgement, path)
+    path = build_report(recording, judgement, directory, find_anomalies(recording))
+    terminal.show_judgement(console, recording, judgement, path)
     return judgement

@@ -27,7 +27,7 @@ async def examine(say: Say) -> tuple[Probe, ...]:
 def _packages() -> tuple[Probe, ...]:
     versions = {"Python": platform.python_version(), "dynamo": STORE_VERSION}
     versions |= {package: version(package) for package in MODULES}
-    return tuple(Probe(name=name, passed=True, said=said) for name, said in versions.items())
+    return tuple(Probe(name=name, passed=True, description=said) for name, said in versions.items())
 
 
 def _ports() -> Probe:
@@ -35,21 +35,21 @@ def _ports() -> Probe:
         ports = free_ports(_LINKS)
         base_port = free_base_port(_NODES)
     except MeshError as error:
-        return Probe(name="ports", passed=False, said=str(error))
+        return Probe(name="ports", passed=False, description=str(error))
     said = f"{_LINKS} for links from {ports[0]} on, {_NODES} nodes from {base_port} on"
-    return Probe(name="ports", passed=True, said=said)
+    return Probe(name="ports", passed=True, description=said)
 
 
 async def _toxiproxy(say: Say) -> tuple[Probe, ...]:
     try:
         found = await find_or_get(say)
     except ServerMissing as error:
-        return (Probe(name="Toxiproxy", passed=False, said=str(error)),)
+        return (Probe(name="Toxiproxy", passed=False, description=str(error)),)
     try:
         return await _tried(found)
     except LabError as error:
         said = f"{found.where}, {found.how}: {error}"
-        return (Probe(name="Toxiproxy", passed=False, said=said),)
+        return (Probe(name="Toxiproxy", passed=False, description=said),)
 
 
 async def _tried(found: Found) -> tuple[Probe, ...]:
@@ -61,4 +61,4 @@ async def _tried(found: Found) -> tuple[Probe, ...]:
 def _server(found: Found, its_version: str) -> Probe:
     known = "" if its_version == VERSION else f" (the lab was measured with {VERSION})"
     said = f"{its_version}{known}: {found.where}, {found.how}"
-    return Probe(name="Toxiproxy", passed=True, said=said)
+    return Probe(name="Toxiproxy", passed=True, description=said)

@@ -5,27 +5,27 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from chaos.errors import SettingError
-from chaos.experiments.catalogue.index import named
+from chaos.experiments.catalogue.index import find_experiments
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.file_format import checked
-from chaos.experiments.from_file import FromFile, experiment_of
-from chaos.report.build import write
+from chaos.experiments.file_format import validate_file
+from chaos.experiments.from_file import FileExperiment, build_experiment
+from chaos.report.build import write_file
 from dynamo.errors import ConfigError
 from dynamo.settings import read_toml
 
 
-def read_experiment(path: Path) -> FromFile:
+def read_experiment(path: Path) -> FileExperiment:
     """Load an experiment file. Raises `SettingError`, which says where in the file a mistake is."""
     try:
         text, tables = read_toml(path)
-        file = checked(tables)
+        file = validate_file(tables)
     except ConfigError as error:
         raise SettingError(str(error)) from error
     except SettingError as error:
         raise SettingError(f"{path}: {error}") from error
     name = re.sub(r"[^\w-]+", "-", path.stem)[:60]
     is_plain = path.is_absolute() or (path.suffix and not str(path).startswith("-"))
-    return experiment_of(file, name=name, path=str(path) if is_plain else f"./{path}", text=text)
+    return build_experiment(file, name=name, path=str(path) if is_plain else f"./{path}", text=text)
 
 
 def is_path(name: str) -> bool:
@@ -35,7 +35,7 @@ def is_path(name: str) -> bool:
 
 def resolve_experiments(name: str) -> Sequence[Experiment]:
     """The experiments that a name or a path stands for."""
-    return [read_experiment(Path(name))] if is_path(name) else named(name)
+    return [read_experiment(Path(name))] if is_path(name) else find_experiments(name)
 
 
 def saved_copy_path(directory: Path, name: str) -> Path:
@@ -45,5 +45,5 @@ def saved_copy_path(directory: Path, name: str) -> Path:
 
 def keep(experiment: Experiment, directory: Path) -> None:
     """Save a user's experiment file with its run, so `report` and `replay` need no original."""
-    if isinstance(experiment, FromFile) and experiment.path:
-        write(saved_copy_path(directory, experiment.name), experiment.text.encode())
+    if isinstance(experiment, FileExperiment) and experiment.path:
+        write_file(saved_copy_path(directory, experiment.name), experiment.text.encode())

@@ -6,18 +6,18 @@ from typing import Final
 from msgspec.structs import replace
 
 from chaos.checkers.findings import Findings, Judgement, collect_findings, observe
-from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_on
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_of_run
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
 from chaos.checkers.rules import coverage, health, lost_writes, reads, redis_clients, web_sessions
-from chaos.checkers.rules.last_write_wins import lost_updates
-from chaos.checkers.rules.staleness import read_checks
-from chaos.checkers.support.arrivals import unlike_plan
-from chaos.checkers.support.messages import listed
-from chaos.checkers.support.objects import part
+from chaos.checkers.rules.last_write_wins import find_lost_updates
+from chaos.checkers.rules.staleness import check_reads
+from chaos.checkers.support.arrivals import describe_load_deviation
+from chaos.checkers.support.messages import join_words
+from chaos.checkers.support.objects import select_conflicts
 from chaos.experiments.experiment import Experiment
 from chaos.faults.links import PAST, CutKind
-from chaos.report.notes import Notes
+from chaos.report.notes import Anomalies
 from chaos.report.sentences import describe_comparison
 
 AS_PREDICTED: Final = Rule("measurements match the predictions", "prediction")
@@ -26,7 +26,7 @@ TO_THE_END: Final = Rule("the trial ran to its end")
 TRIED: Final = Rule("the trial had the planned faults and acknowledged writes")
 
 
-def judge(experiment: Experiment, recording: Recording) -> Judgement:
+def judge_run(experiment: Experiment, recording: Recording) -> Judgement:
     """Check all rules, and collect what the report says."""
     short = next((trial for trial in recording.trials if trial.head.cut_short), None)
     if short is not None:
@@ -43,7 +43,11 @@ def judge(experiment: Experiment, recording: Recording) -> Judgement:
     always = [
         outcome
         for trial in recording.trials
-        for outcome in (*experiment.rules(trial), all_sent(trial), to_the_end(trial))
+        for outcome in (
+            *experiment.rules(trial),
+            check_load_was_sent(trial),
+            check_ran_to_end(trial),
+        )
     ]
     rules = (
         *_tried(experiment, recording),
@@ -52,7 +56,7 @@ def judge(experiment: Experiment, recording: Recording) -> Judgement:
         *findings.rules,
         *_predictions(findings),
     )
-    run, tables = recording.run, filter(None, [reads.table(recording.trials)])
+    run, tables = recording.run, filter(None, [reads.tabulate_stale_reads(recording.trials)])
     return Judgement(
         experiment=experiment.name,
         title=f"{experiment.id}: {experiment.title}{' (simulated)' * run.simulated}",
@@ -60,7 +64,7 @@ def judge(experiment: Experiment, recording: Recording) -> Judgement:
         faults=f"{experiment.faults}{_cuts(recording)}",
         must_hold=experiment.must_hold,
         predicted=experiment.predicted,
-        verdict=verdict_on(rules),
+        verdict=verdict_of_run(rules),
         findings=replace(findings, rules=rules, tables=(*findings.tables, *tables)),
         seed=run.seed,
         command=run.command,
@@ -74,8 +78,8 @@ def judge(experiment: Experiment, recording: Recording) -> Judgement:
 def _cuts(recording: Recording) -> str:
     """How links were cut in the trials that were run."""
     kinds = dict.fromkeys(trial.head.cut for trial in recording.trials if trial.head.cut)
-    said = listed([PAST[CutKind(kind)] for kind in kinds])
-    return said and f" What was sent over cut links was {said}."
+    text = join_words([PAST[CutKind(kind)] for kind in kinds])
+    return text and f" What was sent over cut links was {text}."
 
 
 def _is_as_meant(trial: Trial, experiment: Experiment) -> bool:
@@ -97,9 +101,9 @@ def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
     return TRIED.judge(trial, numbers=numbers, unknown=missing)
 
 
-def spoiled(experiment: Experiment, trial: Trial) -> str:
+def why_invalid(experiment: Experiment, trial: Trial) -> str:
     """Why a trial should be repeated: the machine was too busy, and no safety rule broke. Or ""."""
-    reason = unlike_plan(trial)
+    reason = describe_load_deviation(trial)
     if reason:
         rules = experiment.rules(trial)
         if any(one.is_safety and one.verdict is Verdict.FAIL for one in rules):
@@ -107,36 +111,36 @@ def spoiled(experiment: Experiment, trial: Trial) -> str:
     return reason
 
 
-def to_the_end(trial: Trial) -> RuleOutcome:
+def check_ran_to_end(trial: Trial) -> RuleOutcome:
     """A trial is cut short if a node dies or the lab's tools fail."""
     why = trial.head.cut_short
-    excuse, remark = why and health.starved(trial), why or "every planned step was done"
+    excuse, remark = why and health.describe_overload(trial), why or "every planned step was done"
     return TO_THE_END.judge(trial, holds=not why, unknown=excuse, remark=remark)
 
 
-def all_sent(trial: Trial) -> RuleOutcome:
+def check_load_was_sent(trial: Trial) -> RuleOutcome:
     """Whether requests were sent on schedule; load that is not sent proves nothing."""
     numbers = {"longest_delay_s": trial.head.figures.get(LATE, 0.0)}
     count, repeated = len(trial.operations), trial.head.repeated
     remark = repeated and f"the trial was repeated because in the first attempt {repeated}"
-    return SENT.judge(trial, count, numbers, unknown=unlike_plan(trial), remark=remark)
+    return SENT.judge(trial, count, numbers, unknown=describe_load_deviation(trial), remark=remark)
 
 
-def notes(recording: Recording) -> dict[str, Notes]:
+def find_anomalies(recording: Recording) -> dict[str, Anomalies]:
     """The stale reads and lost writes that charts colour, by trial."""
     return {trial.name: _notes(trial) for trial in recording.trials}
 
 
-def _notes(trial: Trial) -> Notes:
-    overwritten = (one for ones in lost_updates(trial).by_place.values() for one in ones)
-    values = part(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
-    stale = {one.operation for one in read_checks(values, trial.head.modes) if one.missed}
-    of_redis = replace(redis_clients.keys_of(trial), last_reads=())
+def _notes(trial: Trial) -> Anomalies:
+    overwritten = (one for ones in find_lost_updates(trial).lost_by_key.values() for one in ones)
+    values = select_conflicts(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
+    stale = {one.operation for one in check_reads(values, trial.head.modes) if one.missed}
+    of_redis = replace(redis_clients.select_redis_keys(trial), last_reads=())
     stale |= {one.read.index for one in redis_clients.check(of_redis).breaches if one.read}
-    lost = lost_writes.lost(trial).union(
-        overwritten, (one.index for one in web_sessions.lost(trial))
+    lost = lost_writes.find_lost_writes(trial).union(
+        overwritten, (one.index for one in web_sessions.find_lost_logins(trial))
     )
-    return Notes(stale=frozenset(stale), lost=lost)
+    return Anomalies(stale=frozenset(stale), lost=lost)
 
 
 def _predictions(findings: Findings) -> Iterator[RuleOutcome]:
@@ -144,5 +148,7 @@ def _predictions(findings: Findings) -> Iterator[RuleOutcome]:
     compared = findings.comparisons
     for trial in dict.fromkeys(one.trial for one in compared):
         own = [one for one in compared if one.trial == trial]
-        missed = [Breach(": ".join(describe_comparison(one))) for one in own if not one.holds]
+        missed = [
+            Breach(": ".join(describe_comparison(one))) for one in own if not one.is_as_predicted
+        ]
         yield replace(AS_PREDICTED.judge(None, len(own), breaches=missed), trial=trial)

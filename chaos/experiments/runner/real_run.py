@@ -40,7 +40,7 @@ from chaos.experiments.trial.deployments.startup import DEPLOYMENTS, run_deploym
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.experiments.trial.sampling import Sampler
 from chaos.faults.links import Link
-from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from dynamo.local.cluster_directory import remove_secrets
 from dynamo.version import VERSION
 
@@ -168,7 +168,7 @@ async def perform_trial(
         heartbeat_s = float(cast("float", {**NODE, **plan.node}["heartbeat_interval_s"]))
         if deployment.nodes and not plan.direct:
             probes = (*probes, await self_checks.probe_for_leaks(deployment, heartbeat_s))
-        history = History(clock_s)
+        history = RequestLog(clock_s)
         scheme = "https" if order.wiring.secure else "http"
         clients = {
             one.name: await stack.enter_async_context(

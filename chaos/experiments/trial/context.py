@@ -21,7 +21,7 @@ from typing import Final
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     LATE,
-    Copies,
+    CopyCount,
     Operation,
     Placement,
     ReplicaState,
@@ -35,7 +35,7 @@ from chaos.experiments.trial.load import Load, Stream
 from chaos.experiments.trial.nemesis import Nemesis
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.experiments.trial.sampling import WATCHED_KEYS_LIGHT, WATCHED_MAX, Sampler
-from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.workload import Workload
 from dynamo.client.buckets import BucketClient
 from dynamo.errors import DynamoError
@@ -84,7 +84,7 @@ class TrialContext(Nemesis):
         deployment: Deployment,
         *,
         sampler: Sampler,
-        history: History,
+        history: RequestLog,
         clients: Mapping[str, LabClient],
         rng: Random,
         clock_s: Callable[[], float],
@@ -95,7 +95,7 @@ class TrialContext(Nemesis):
         self.clients = clients
         self.rng = rng
         self.placements: dict[ObjectKey, Placement] = {}
-        self.copies: list[Copies] = []
+        self.copies: list[CopyCount] = []
         self._modes: dict[ObjectKey, ConsistencyMode] = {}
         self.say = say
 
@@ -215,7 +215,7 @@ class TrialContext(Nemesis):
         if len(found) - len(lacking) < mode.n:
             found = {node: has for node, has in found.items() if any(has)}
             found |= await observer.holders(place, lacking)
-        copies = Copies(
+        copies = CopyCount(
             bucket=bucket,
             key=key,
             from_s=from_s,
@@ -234,7 +234,7 @@ class TrialContext(Nemesis):
     async def last_reads(self, timeout_s: float) -> tuple[Operation, ...]:
         """Every object as every node that serves shows it now."""
         return await self.deployment.read_all(
-            self._modes, self.serving, History(self.clock_s), timeout_s
+            self._modes, self.serving, RequestLog(self.clock_s), timeout_s
         )
 
     def converged_after_s(self) -> float | None:

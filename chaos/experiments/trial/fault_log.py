@@ -37,7 +37,7 @@ class FaultLog:
             self.mark("broken", bounds.until_s)
         number = len(self.faults)
         self.faults.append(
-            RecordedFault(kind=kind, said=said, targets=tuple(targets), began=bounds)
+            RecordedFault(kind=kind, description=said, targets=tuple(targets), began=bounds)
         )
         self._lasting.add(number)
         return number

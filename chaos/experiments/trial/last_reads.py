@@ -11,7 +11,7 @@ from typing import Final
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
 from chaos.clusters.observer import ObjectKey
-from chaos.workloads.clients.lab_client import History, LabClient, Target
+from chaos.workloads.clients.lab_client import LabClient, RequestLog, Target
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 
 READS_MAX: Final = 6000
@@ -27,7 +27,7 @@ _WORKLOAD: Final = "last reads"
 async def read_all(
     places: Mapping[ObjectKey, ConsistencyMode],
     urls: Mapping[str, str],
-    history: History,
+    history: RequestLog,
     timeout_s: float,
     login: CredentialOptions = NO_LOGIN,
     *,

@@ -18,10 +18,10 @@ from random import Random
 from typing import Final, Self
 
 from chaos.checkers.recordings.recording import Action, Outcome
-from chaos.checkers.support.arrivals import OVERFULL, evenly, poisson
+from chaos.checkers.support.arrivals import OVERFULL, even_arrivals, poisson_arrivals
 from chaos.clusters.proxies.toxiproxy.api import task_group
 from chaos.errors import SettingError
-from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.workload import Workload
 
 UNDER_WAY_MAX: Final = 90
@@ -67,7 +67,7 @@ class Load:
     def __init__(
         self,
         streams: Sequence[Stream],
-        history: History,
+        history: RequestLog,
         rng: Random,
         *,
         under_way_max: int = UNDER_WAY_MAX,
@@ -132,7 +132,7 @@ class Load:
 
     def _plan(self, stream: Stream, rng: Random) -> Iterator[float]:
         begun_s = self._clock_s()
-        arrivals = poisson if stream.at_random else evenly
+        arrivals = poisson_arrivals if stream.at_random else even_arrivals
         return (begun_s + at_s for at_s in arrivals(stream.rate_hz, rng))
 
     async def _one_by_one(self, stream: Stream, plan: Iterator[float], rng: Random) -> None:

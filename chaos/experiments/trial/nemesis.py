@@ -15,7 +15,7 @@ from chaos.experiments.trial.sampling import Sampler
 from chaos.faults.fault import Fault
 from chaos.faults.kinds import KINDS, Scope
 from chaos.faults.schedule import KillTrigger
-from chaos.workloads.clients.lab_client import History
+from chaos.workloads.clients.lab_client import RequestLog
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 
@@ -57,7 +57,7 @@ class Nemesis:
         deployment: Deployment,
         sampler: Sampler,
         clock_s: Callable[[], float],
-        history: History,
+        history: RequestLog,
     ) -> None:
         self.deployment = deployment
         self.cluster, self.observer = deployment.cluster, deployment.observer

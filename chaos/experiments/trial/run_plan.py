@@ -11,7 +11,7 @@ from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
-from chaos.workloads.write_once import Once
+from chaos.workloads.write_once import WriteOnce
 
 Then = Callable[[Fault], Awaitable[None]]
 
@@ -39,7 +39,7 @@ async def play(stage: TrialContext, *, then: Then = _nothing) -> None:
     """Carry out a trial that has no script. `then` is awaited after each fault has begun."""
     plan = stage.plan
     traffics = traffics_of(plan)
-    once = [each.workload for each in traffics if isinstance(each.workload, Once)]
+    once = [each.workload for each in traffics if isinstance(each.workload, WriteOnce)]
     async with stage.load(*traffics), task_group() as beside:
         counting = beside.create_task(_keep_counting(stage, once))
         await stage.last(plan.calm_s, "all is well")
@@ -56,7 +56,7 @@ async def play(stage: TrialContext, *, then: Then = _nothing) -> None:
         counting.cancel()
 
 
-async def _keep_counting(stage: TrialContext, once: Sequence[Once]) -> None:
+async def _keep_counting(stage: TrialContext, once: Sequence[WriteOnce]) -> None:
     """Count the copies of keys that were just acknowledged, and of old keys while they move."""
     while once:
         await asyncio.sleep(_COUNT_INTERVAL_S)
@@ -67,7 +67,11 @@ async def _keep_counting(stage: TrialContext, once: Sequence[Once]) -> None:
 
 
 async def _count(
-    stage: TrialContext, once: Sequence[Once], which: slice, *, but: Container[tuple[str, str]] = ()
+    stage: TrialContext,
+    once: Sequence[WriteOnce],
+    which: slice,
+    *,
+    but: Container[tuple[str, str]] = (),
 ) -> None:
     for each in once:
         keys = [key for key in each.acknowledged[which] if (each.bucket, key) not in but]

@@ -51,7 +51,7 @@ async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -
         f"with all links cut, no node heard another for {_HEARTBEATS} heartbeats, and no client"
         " reached a node"
     )
-    return Probe(name="leak test", passed=not leak, said=said)
+    return Probe(name="leak test", passed=not leak, description=said)
 
 
 async def _leak(deployment: Deployment, during_s: float) -> str:

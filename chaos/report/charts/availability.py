@@ -12,14 +12,14 @@ from chaos.report.style import (
     MUTED,
     WIDTH_IN,
     Chart,
-    Tips,
-    bare,
-    panel,
-    sheet,
-    write,
+    Tooltips,
+    add_panel,
+    hide_axes,
+    make_figure,
+    write_text,
 )
 from chaos.report.tables import format_table
-from chaos.report.words import NOTHING, number
+from chaos.report.words import NOTHING, format_number
 
 _CELL_IN = 0.38
 _NAMES_IN = 1.85
@@ -31,7 +31,7 @@ _SEEN = 0.05
 """Percentage points; a smaller difference is lost in rounding."""
 
 
-def availability(found: Sequence[Availability]) -> Chart | None:
+def draw_availability(found: Sequence[Availability]) -> Chart | None:
     """None if nothing was measured; trials stand side by side, as far as there is room."""
     if not found:
         return None
@@ -40,7 +40,7 @@ def availability(found: Sequence[Availability]) -> Chart | None:
     shelves = _shelves(found, trials)
     height_in = _HEAD_IN + _CELL_IN * len(modes) + _GAP_IN
     widest_in = max(sum(_width_in(found, trial) for trial in shelf) for shelf in shelves)
-    figure, tips = sheet(height_in * len(shelves), _NAMES_IN + widest_in), Tips()
+    figure, tips = make_figure(height_in * len(shelves), _NAMES_IN + widest_in), Tooltips()
     for number_, shelf in enumerate(shelves):
         left_in = _NAMES_IN
         for place, trial in enumerate(shelf):
@@ -49,16 +49,16 @@ def availability(found: Sequence[Availability]) -> Chart | None:
             width_in = _width_in(found, trial)
             top_in = height_in * number_ + _HEAD_IN
             box = {"height_in": _CELL_IN * len(modes), "width_in": width_in - _GAP_IN}
-            axes = panel(figure, top_in=top_in, left_in=left_in, **box)
+            axes = add_panel(figure, top_in=top_in, left_in=left_in, **box)
             _draw(axes, cells, modes, columns, tips, named=place == 0)
             axes.set_title(trial, pad=36)
             left_in += width_in
     return Chart(
         name="availability",
         heading="Requests answered during the fault: measured and predicted",
-        said=f"{_in_words(found)} Each cell is the percentage of requests that were answered, and"
-        " below it what follows from where their keys are stored. Darker cells: fewer answers."
-        " Counted from when the nodes had detected the fault.",
+        description=f"{_in_words(found)} Each cell is the percentage of requests that were"
+        " answered, and below it what follows from where their keys are stored. Darker cells: fewer"
+        " answers. Counted from when the nodes had detected the fault.",
         figure=figure,
         tips=tips,
         data=format_table("Availability", "", map(_row, found)),
@@ -69,11 +69,11 @@ def _in_words(found: Sequence[Availability]) -> str:
     predicted = [one for one in found if one.predicted is not None]
     if not predicted:
         return "Nothing was predicted."
-    off = [one for one in predicted if not one.holds]
+    off = [one for one in predicted if not one.is_as_predicted]
     widest = max(abs(one.measured - (one.predicted or 0)) for one in predicted)
     if off:
         return f"{len(off)} of {len(predicted)} cells miss their prediction (framed, ✘)."
-    furthest = f", within {number(widest)} points" if widest >= _SEEN else ""
+    furthest = f", within {format_number(widest)} points" if widest >= _SEEN else ""
     return f"All {len(predicted)} cells are as predicted{furthest}."
 
 
@@ -107,11 +107,11 @@ def _draw(
     cells: Sequence[Availability],
     modes: Sequence[str],
     columns: Sequence[tuple[str, str]],
-    tips: Tips,
+    tips: Tooltips,
     *,
     named: bool,
 ) -> None:
-    bare(axes)
+    hide_axes(axes)
     axes.set_xlim(0, len(columns))
     axes.set_ylim(len(modes), 0)
     for cell in cells:
@@ -119,13 +119,13 @@ def _draw(
         _draw_cell(axes, cell, column, modes.index(cell.mode), tips)
     for column, (side, action) in enumerate(columns):
         place = (column + 0.5, 0)
-        write(axes, f"{side}\n{action}s", place, (0, 4), ha="center", va="bottom", color=MUTED)
+        write_text(axes, f"{side}\n{action}s", place, (0, 4), ha="center", va="bottom", color=MUTED)
     for row, mode in enumerate(modes if named else ()):
-        write(axes, mode, (0, row + 0.5), (-8, 0), ha="right", va="center")
+        write_text(axes, mode, (0, row + 0.5), (-8, 0), ha="right", va="center")
 
 
-def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tips) -> None:
-    off = not cell.holds
+def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tooltips) -> None:
+    off = not cell.is_as_predicted
     box = Rectangle(
         (column + 0.02, row + 0.03),
         0.96,
@@ -135,14 +135,14 @@ def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tips
         linewidth=2 if off else 0,
     )
     axes.add_patch(box)
-    tips.on(box, _row(cell))
+    tips.attach(box, _row(cell))
     # Cells keep their colours in the dark, so their texts must, too.
     colour = "#ffffff" if cell.measured < _DARK_PERCENT else "#10161d"
-    above = f"{number(cell.measured)}{' ✘' * off}"
-    below = NOTHING if cell.predicted is None else f"pred. {number(cell.predicted)}"
+    above = f"{format_number(cell.measured)}{' ✘' * off}"
+    below = NOTHING if cell.predicted is None else f"pred. {format_number(cell.predicted)}"
     for text, up_pt, size in ((above, 4, 9.2), (below, -6.5, 7.6)):
         place = (column + 0.5, row + 0.5)
-        write(axes, text, place, (0, up_pt), ha="center", va="center", size=size, color=colour)
+        write_text(axes, text, place, (0, up_pt), ha="center", va="center", size=size, color=colour)
 
 
 def _row(one: Availability) -> dict[str, str]:
@@ -151,9 +151,9 @@ def _row(one: Availability) -> dict[str, str]:
         "mode": one.mode,
         "side": one.side,
         "action": f"{one.action}s",
-        "measured %": f"{one.measured:.1f}{'' if one.holds else ' ✘'}",
-        "predicted %": number(one.predicted),
-        "may differ by": NOTHING if one.predicted is None else number(one.tolerance),
+        "measured %": f"{one.measured:.1f}{'' if one.is_as_predicted else ' ✘'}",
+        "predicted %": format_number(one.predicted),
+        "may differ by": NOTHING if one.predicted is None else format_number(one.tolerance),
         "requests": f"{one.requests:,}",
-        "before detection %": number(one.measured_before),
+        "before detection %": format_number(one.measured_before),
     }

@@ -17,20 +17,30 @@ from chaos.report.cap_table import (
     COLUMNS,
     LWW,
     QUIET,
-    Column,
-    cells_of,
+    CostColumn,
+    describe_cap_map,
+    describe_sample,
+    dots_under_faults,
+    format_cells,
     format_cost,
-    in_words,
     quorum_of,
-    quorums,
-    sample_in_words,
-    under_faults,
+    rank_quorums,
 )
-from chaos.report.style import INK, LINE, LOST, MUTED, OK, PAPER, Chart, Tips, panel, sheet, write
+from chaos.report.style import (
+    INK,
+    LINE,
+    LOST,
+    MUTED,
+    OK,
+    PAPER,
+    Chart,
+    Tooltips,
+    add_panel,
+    make_figure,
+    write_text,
+)
 from chaos.report.tables import format_table
-from chaos.report.words import clean
-
-__all__ = ["QUIET", "cap_map", "in_words"]
+from chaos.report.words import printable
 
 _HEAD_IN = 0.78
 _ROW_IN = 0.31
@@ -50,7 +60,7 @@ _BAR_ALPHA = 0.2
 class _Mark(NamedTuple):
     """Stands for what a bucket does with conflicts; `shift` from the middle, in rows."""
 
-    said: str
+    description: str
     shape: str
     colour: str
     shift: float
@@ -61,32 +71,34 @@ _LAST_WRITE: Final = _Mark("keeps the last one (lww)", "D", LOST, 0.21)
 _ORDERED: Final = _Mark("orders them (Redis keys)", "s", INK, 0)
 
 
-def cap_map(dots: Sequence[CapDot]) -> Chart | None:
+def draw_cap_map(dots: Sequence[CapDot]) -> Chart | None:
     """None without dots."""
     if not dots:
         return None
     quiet = {dot.mode: dot for dot in dots if dot.fault == QUIET}
-    shown = under_faults(dots)
-    faults, rows = tuple(dict.fromkeys(dot.fault for dot in shown)), quorums(shown)
+    shown = dots_under_faults(dots)
+    faults, rows = tuple(dict.fromkeys(dot.fault for dot in shown)), rank_quorums(shown)
     lww = [dot for dot in shown if _mark(dot) is _LAST_WRITE]
     panel_in = _HEAD_IN + _ROW_IN * len(rows) + _AXIS_IN
-    figure, tips = sheet(panel_in * len(faults) + _NOTE_IN), Tips()
+    figure, tips = make_figure(panel_in * len(faults) + _NOTE_IN), Tooltips()
     for place, fault in enumerate(faults):
         columns = _columns(figure, panel_in * place + _HEAD_IN, rows)
-        _name(columns[0], f"CAP map: {'no fault' if fault == QUIET else clean(fault)}")
+        _name(columns[0], f"CAP map: {'no fault' if fault == QUIET else printable(fault)}")
         _explain_marks(columns[-1], len(rows), set(map(_mark, shown)), has_calm=bool(quiet))
         for dot in (dot for dot in shown if dot.fault == fault):
             for axes, column in zip(columns, COLUMNS, strict=True):
-                has_two = any(column.of(one) is not None for one in lww)
+                has_two = any(column.percent_of(one) is not None for one in lww)
                 y = rows.index(quorum_of(dot)) + 0.5 + _mark(dot).shift * has_two
                 _draw(axes, y, column, dot, quiet.get(dot.mode), tips)
     note = _note(shown, has_calm=bool(quiet))
-    write(columns[0], note, (0, 0), (_NAME_LEFT_PT, -25), "xy", va="top", size=8.4, color=MUTED)
+    write_text(
+        columns[0], note, (0, 0), (_NAME_LEFT_PT, -25), "xy", va="top", size=8.4, color=MUTED
+    )
     return Chart(
         name="cap-map",
         heading="The CAP map: what each choice of R and W costs under a fault",
-        said=f"{in_words(dots)} In each column, less is better. Choices that leave more requests"
-        " without an answer stand higher.",
+        description=f"{describe_cap_map(dots)} In each column, less is better. Choices that leave"
+        " more requests without an answer stand higher.",
         figure=figure,
         tips=tips,
         data=format_table("The CAP map", "", map(_row, dots)),
@@ -106,7 +118,7 @@ def _note(dots: Sequence[CapDot], *, has_calm: bool) -> str:
         " only those, and a sloppy one any nodes, of which PR or PW are primaries.\n"
         f"A bar is the {CONFIDENCE_PERCENT} % interval: where the mark may be with other keys and"
         " requests. A 0 without a bar is a promise of the store, which the run checks.\n"
-        f"{sample_in_words(dots)}{calm}"
+        f"{describe_sample(dots)}{calm}"
     )
 
 
@@ -117,11 +129,11 @@ def _columns(figure: Figure, top_in: float, rows: Sequence[str]) -> list[Axes]:
     for place, column in enumerate(COLUMNS):
         left_in = _LEFT_IN + place * (_COLUMN_IN + _GAP_IN)
         height_in = _ROW_IN * len(rows)
-        axes = panel(
+        axes = add_panel(
             figure, top_in=top_in, height_in=height_in, left_in=left_in, width_in=_COLUMN_IN
         )
         axes.set_title(column.heading, pad=17)
-        write(axes, column.meaning, (0, 1), (0, 5), "xy", size=8.6, color=MUTED)
+        write_text(axes, column.meaning, (0, 1), (0, 5), "xy", size=8.6, color=MUTED)
         axes.set_xlim(-2, _PERCENT_MAX)
         axes.set_xticks([0, 50, 100], ["0", "50", "100 %"])
         axes.set_ylim(len(rows), 0)
@@ -133,22 +145,22 @@ def _columns(figure: Figure, top_in: float, rows: Sequence[str]) -> list[Axes]:
 
 
 def _name(axes: Axes, fault: str) -> None:
-    write(axes, fault, (0, 1), (_NAME_LEFT_PT, 37), "xy", size=11.5, weight="bold")
-    write(axes, "R/W", (0, 1), (-40, 5), "xy", size=8.6, color=MUTED)
+    write_text(axes, fault, (0, 1), (_NAME_LEFT_PT, 37), "xy", size=11.5, weight="bold")
+    write_text(axes, "R/W", (0, 1), (-40, 5), "xy", size=8.6, color=MUTED)
 
 
 def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -> None:
     """A key right above the axes, beside the name of the fault."""
     marks = [
-        (one.said, one.shape, one.colour, one.colour)
+        (one.description, one.shape, one.colour, one.colour)
         for one in (_SIBLINGS, _LAST_WRITE, _ORDERED)
         if one in used
     ]
     marks += [("without the fault", "D", MUTED, PAPER)] if has_calm else []
     axes.legend(
         handles=[
-            Line2D([], [], ls="none", marker=shape, ms=5, color=edge, mfc=face, label=said)
-            for said, shape, edge, face in marks
+            Line2D([], [], ls="none", marker=shape, ms=5, color=edge, mfc=face, label=text)
+            for text, shape, edge, face in marks
         ],
         loc="lower right",
         bbox_to_anchor=(1, 1 + 0.47 / (_ROW_IN * rows)),
@@ -163,23 +175,34 @@ def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -
 
 
 def _draw(
-    axes: Axes, y: float, column: Column, dot: CapDot, calm: CapDot | None, tips: Tips
+    axes: Axes, y: float, column: CostColumn, dot: CapDot, calm: CapDot | None, tips: Tooltips
 ) -> None:
     """Draw one measured percentage as a filled mark on a bar for its confidence interval.
 
     A hollow mark shows that percentage in the trial without a fault (`calm`), unless that is 0.
     """
-    mark, here, before = _mark(dot), column.of(dot), (calm and column.of(calm)) or 0.0
+    mark, here, before = (
+        _mark(dot),
+        column.percent_of(dot),
+        (calm and column.percent_of(calm)) or 0.0,
+    )
     if here is None:
         return
     low, high = column.interval_of(dot) or (here, here)
     axes.hlines(y, low, high, color=mark.colour, linewidth=_BAR_PT, alpha=_BAR_ALPHA)
     if before:
         axes.plot(before, y, mark.shape, markersize=3.5, markerfacecolor=PAPER, color=mark.colour)
-    tips.on(axes.plot(here, y, mark.shape, markersize=5, color=mark.colour)[0], _row(dot))
+    tips.attach(axes.plot(here, y, mark.shape, markersize=5, color=mark.colour)[0], _row(dot))
     at, ink = (max(high, before), y), INK if here else MUTED
-    write(axes, format_cost(dot, column), at, (6, 0), va="center_baseline", size=7.6, color=ink)
+    write_text(
+        axes, format_cost(dot, column), at, (6, 0), va="center_baseline", size=7.6, color=ink
+    )
 
 
 def _row(dot: CapDot) -> dict[str, str]:
-    return {"fault": dot.fault, "mode": dot.mode, **cells_of(dot), "requests": f"{dot.requests:,}"}
+    return {
+        "fault": dot.fault,
+        "mode": dot.mode,
+        **format_cells(dot),
+        "requests": f"{dot.requests:,}",
+    }

@@ -5,8 +5,18 @@ from typing import Final, NamedTuple
 
 from matplotlib.figure import Figure
 
-from chaos.checkers.findings import Cost, JobCounts
-from chaos.report.style import FAIL, MUTED, OK, WIDTH_IN, Chart, bare, panel, sheet, write
+from chaos.checkers.findings import FaultCost, JobCounts
+from chaos.report.style import (
+    FAIL,
+    MUTED,
+    OK,
+    WIDTH_IN,
+    Chart,
+    add_panel,
+    hide_axes,
+    make_figure,
+    write_text,
+)
 from chaos.report.tables import format_table
 
 _ROW_IN: Final = 0.27
@@ -27,14 +37,14 @@ class _Column(NamedTuple):
     """`bars` gives the length and the label of each bar of a row."""
 
     title: str
-    bars: Callable[[Cost], Sequence[tuple[float, str]]]
+    bars: Callable[[FaultCost], Sequence[tuple[float, str]]]
 
 
 def _share(count: int, of: int) -> list[tuple[float, str]]:
     return [(count / (of or 1), f"{count} of {of}" if count else "0")]
 
 
-def _jobs(cost: Cost, count: Callable[[JobCounts], int]) -> list[tuple[float, str]]:
+def _jobs(cost: FaultCost, count: Callable[[JobCounts], int]) -> list[tuple[float, str]]:
     return _share(count(cost.jobs), cost.jobs.pushed) if cost.jobs else [(0, "no lists")]
 
 
@@ -52,32 +62,32 @@ _COLUMNS: Final = (
 )
 
 
-def costs(found: Sequence[Cost]) -> Chart | None:
+def draw_costs(found: Sequence[FaultCost]) -> Chart | None:
     """A group of rows for each fault; a column has one scale. None if nothing was measured."""
     if not found:
         return None
     faults = tuple(dict.fromkeys(cost.fault for cost in found))
     notes = {cost.store: cost.setup for cost in found if cost.setup} | _TERMS
     rows_in = _GROUP_IN * len(faults) + _ROW_IN * len(found)
-    figure = sheet(_HEAD_IN + rows_in + _NOTE_IN * (len(notes) + 1) + _GAP_IN)
+    figure = make_figure(_HEAD_IN + rows_in + _NOTE_IN * (len(notes) + 1) + _GAP_IN)
     width_in, top_in = (WIDTH_IN - _NAMES_IN) / len(_COLUMNS), _HEAD_IN
     for fault in faults:
         rows = [cost for cost in found if cost.fault == fault]
         top_in += _GROUP_IN
         for place, column in enumerate(_COLUMNS):
             left_in, height_in = _NAMES_IN + place * width_in, _ROW_IN * len(rows)
-            axes = panel(
+            axes = add_panel(
                 figure, top_in=top_in, height_in=height_in, left_in=left_in, width_in=width_in
             )
-            bare(axes)
+            hide_axes(axes)
             longest = max(length for cost in found for length, _ in column.bars(cost))
             axes.set(xlim=(0, 3 * longest or 1), ylim=(len(rows) - 0.5, -0.5))
             axes.axvline(0, color=MUTED, linewidth=1.2)
             if fault == faults[0]:
-                write(axes, column.title, (0, 1), (0, 28), "xy", weight="bold", va="bottom")
+                write_text(axes, column.title, (0, 1), (0, 28), "xy", weight="bold", va="bottom")
             if place == 0:
                 at_pt = (-_NAMES_IN * 72 + 8, 6)
-                write(axes, f"The node in use is {fault}", (0, 1), at_pt, "xy", weight="bold")
+                write_text(axes, f"The node in use is {fault}", (0, 1), at_pt, "xy", weight="bold")
             for row, cost in enumerate(rows):
                 bars = column.bars(cost)
                 colour, thickness = OK if cost.store.startswith("dynamo") else FAIL, 0.8 / len(bars)
@@ -85,9 +95,9 @@ def costs(found: Sequence[Cost]) -> Chart | None:
                     y = row + (number - (len(bars) - 1) / 2) * thickness
                     axes.barh(y, length, 0.9 * thickness, color=colour, alpha=1 - 0.5 * number)
                 label = " / ".join(label for _, label in bars)
-                write(axes, label, (max(bars)[0], row), (4, 0), va="center")
+                write_text(axes, label, (max(bars)[0], row), (4, 0), va="center")
                 if place == 0:
-                    write(axes, cost.store, (0, row), (-6, 0), ha="right", va="center")
+                    write_text(axes, cost.store, (0, row), (-6, 0), ha="right", va="center")
         top_in += height_in
     _explain(figure, top_in + _NOTE_IN, notes)
     rows_said = (
@@ -101,8 +111,8 @@ def costs(found: Sequence[Cost]) -> Chart | None:
     return Chart(
         name="costs",
         heading="What each fault cost the clients",
-        said="Shorter is better. The first column has the longest time in which no SET of those"
-        " clients was answered, and the last the median latency.",
+        description="Shorter is better. The first column has the longest time in which no SET of"
+        " those clients was answered, and the last the median latency.",
         figure=figure,
         data=format_table("Costs", "", rows_said),
     )
@@ -111,9 +121,11 @@ def costs(found: Sequence[Cost]) -> Chart | None:
 def _explain(figure: Figure, top_in: float, notes: Mapping[str, str]) -> None:
     """A line for each name, so that the picture can stand alone."""
     height_in, width_in = _NOTE_IN * len(notes), WIDTH_IN - _NAMES_IN
-    axes = panel(figure, top_in=top_in, height_in=height_in, left_in=_NAMES_IN, width_in=width_in)
-    bare(axes)
+    axes = add_panel(
+        figure, top_in=top_in, height_in=height_in, left_in=_NAMES_IN, width_in=width_in
+    )
+    hide_axes(axes)
     axes.set(xlim=(0, 1), ylim=(len(notes) - 0.5, -0.5))
     for row, (name, meaning) in enumerate(notes.items()):
-        write(axes, name, (0, row), (-6, 0), ha="right", va="center")
-        write(axes, meaning, (0, row), (4, 0), va="center", color=MUTED)
+        write_text(axes, name, (0, row), (-6, 0), ha="right", va="center")
+        write_text(axes, meaning, (0, row), (4, 0), va="center", color=MUTED)

@@ -11,7 +11,7 @@ from itertools import accumulate, pairwise
 import numpy as np
 from matplotlib.axes import Axes
 
-from chaos.checkers.findings import Lanes
+from chaos.checkers.findings import RequestDiagram
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.recordings.values import named
 from chaos.report.style import (
@@ -22,14 +22,14 @@ from chaos.report.style import (
     SHADE,
     WIDTH_IN,
     Chart,
-    Tips,
-    bare,
-    panel,
-    sheet,
-    write,
+    Tooltips,
+    add_panel,
+    hide_axes,
+    make_figure,
+    write_text,
 )
 from chaos.report.times import fault_spans
-from chaos.report.words import clean, short
+from chaos.report.words import printable, shorten
 
 _OPERATIONS_MAX = 60
 _LEFT_IN = 1.1
@@ -64,7 +64,7 @@ class _Bar:
     level: int
 
 
-def lanes(trial: Trial, shown: Lanes, number: int) -> Chart | None:
+def draw_lanes(trial: Trial, shown: RequestDiagram, number: int) -> Chart | None:
     """None if the operations are not in the trial."""
     wanted = set(shown.operations) | set(shown.highlight)
     operations = sorted(
@@ -76,13 +76,13 @@ def lanes(trial: Trial, shown: Lanes, number: int) -> Chart | None:
     width_in = WIDTH_IN - _LEFT_IN - _RIGHT_IN
     bars, levels = _placed(operations, clock, width_in)
     height_in = _LEVEL_IN * sum(levels.values()) + 0.06
-    figure, tips = sheet(height_in + 0.75), Tips()
-    axes = panel(figure, top_in=0.2, height_in=height_in, left_in=_LEFT_IN, width_in=width_in)
+    figure, tips = make_figure(height_in + 0.75), Tooltips()
+    axes = add_panel(figure, top_in=0.2, height_in=height_in, left_in=_LEFT_IN, width_in=width_in)
     _draw(axes, trial, bars, levels, clock, frozenset(shown.highlight), tips)
     return Chart(
         name=f"{trial.name}-lanes-{number}",
         heading=shown.title,
-        said=f"{shown.description} Each bar is a request, from when it was sent until its"
+        description=f"{shown.description} Each bar is a request, from when it was sent until its"
         " outcome was known. Framed bars are the proof. Time runs to the right; pauses are"
         " shortened.",
         figure=figure,
@@ -111,7 +111,7 @@ def _placed(
     used_in: dict[int, list[float]] = {lane: [] for lane in range(len(clients))}
     bars: list[_Bar] = []
     for operation in operations:
-        lane, label = lane_of[operation.client], label_of(operation)
+        lane, label = lane_of[operation.client], label_request(operation)
         begin_in = width_in * clock.place(operation.invoked_s)
         end_in = width_in * clock.place(operation.returned_s)
         label_in = min(begin_in, width_in - _LETTER_IN * len(label))
@@ -126,7 +126,7 @@ def _placed(
     return bars, {lane: max(1, len(ends)) for lane, ends in used_in.items()}
 
 
-def label_of(operation: Operation) -> str:
+def label_request(operation: Operation) -> str:
     """A short label: the request and its outcome."""
     if operation.action is Action.GET:
         text = f"read {_values(operation.shown)}"
@@ -145,8 +145,8 @@ def value_name(text: str) -> str:
     """A short name for a value: its client and the number of the write."""
     value = named(text)
     if value is None:
-        return short(clean(text), _VALUE_LETTERS_MAX)
-    return short(clean(f"{value.client}.{value.number}"), _VALUE_LETTERS_MAX)
+        return shorten(printable(text), _VALUE_LETTERS_MAX)
+    return shorten(printable(f"{value.client}.{value.number}"), _VALUE_LETTERS_MAX)
 
 
 def _values(shown: Sequence[str] | None) -> str:
@@ -165,10 +165,10 @@ def _draw(
     levels: dict[int, int],
     clock: _Clock,
     highlight: frozenset[int],
-    tips: Tips,
+    tips: Tooltips,
 ) -> None:
     tops = [sum(levels[below] for below in range(lane)) for lane in range(len(levels))]
-    bare(axes)
+    hide_axes(axes)
     axes.set_xlim(-0.005, 1.005)
     axes.set_ylim(sum(levels.values()), 0)
     _shade(axes, trial, clock)
@@ -191,7 +191,9 @@ def _shade(axes: Axes, trial: Trial, clock: _Clock) -> None:
             axes.axvspan(left, right, facecolor=SHADE, zorder=-10)
 
 
-def _draw_bar(axes: Axes, bar: _Bar, top: float, clock: _Clock, proves: bool, tips: Tips) -> None:
+def _draw_bar(
+    axes: Axes, bar: _Bar, top: float, clock: _Clock, proves: bool, tips: Tooltips
+) -> None:
     operation = bar.operation
     left, right = clock.place(operation.invoked_s), clock.place(operation.returned_s)
     [box] = axes.barh(
@@ -204,7 +206,7 @@ def _draw_bar(axes: Axes, bar: _Bar, top: float, clock: _Clock, proves: bool, ti
         edgecolor=INK if proves else "none",
         linewidth=1.6 if proves else 0,
     )
-    tips.on(box, _in_full(operation))
+    tips.attach(box, _in_full(operation))
     room = 1 - _LETTER_IN * len(bar.label) / (WIDTH_IN - _LEFT_IN - _RIGHT_IN)
     axes.text(
         min(left, max(0.0, room)),
@@ -261,8 +263,10 @@ def _name_lanes(
 ) -> None:
     names = {bar.lane: bar.operation for bar in bars}
     for lane, operation in names.items():
-        name = f"{clean(operation.client)}\n{clean(operation.side)}".strip()
-        write(axes, name, (0, tops[lane] + levels[lane] / 2), (-8, 0), "x", ha="right", va="center")
+        name = f"{printable(operation.client)}\n{printable(operation.side)}".strip()
+        write_text(
+            axes, name, (0, tops[lane] + levels[lane] / 2), (-8, 0), "x", ha="right", va="center"
+        )
 
 
 def _tell_times(axes: Axes, clock: _Clock) -> None:

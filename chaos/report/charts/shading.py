@@ -5,11 +5,20 @@ from typing import Final
 from matplotlib.axes import Axes
 
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial
-from chaos.checkers.support.messages import counted
-from chaos.checkers.support.spans import extent
-from chaos.report.style import EDGE, FAULT_COLOURS, INK, MUTED, SHADE, Row, Tips, write
-from chaos.report.times import fault_spans, until_s
-from chaos.report.words import clean, number, short
+from chaos.checkers.support.spans import outer_span
+from chaos.report.style import (
+    EDGE,
+    FAULT_COLOURS,
+    INK,
+    MUTED,
+    SHADE,
+    PanelRow,
+    Tooltips,
+    write_text,
+)
+from chaos.report.times import fault_spans, trial_end_s
+from chaos.report.words import format_number, printable, shorten
+from dynamo.core.reports.wording import pluralize
 
 _SHOWN_MARKS: Final[dict[str, str]] = {
     "settled": "detected",
@@ -25,16 +34,16 @@ _NEAR_SHARE = 0.09
 _MOMENT_PT = 11.0
 
 
-def shade(axes: Axes, trial: Trial) -> None:
+def shade_faults(axes: Axes, trial: Trial) -> None:
     """A tint where anything was broken, darker at its edges, and lines at the moments."""
-    tint(axes, trial)
+    tint_faults(axes, trial)
     for name in _SHOWN_MARKS:
         at_s = trial.head.mark_s(name)
         if at_s is not None:
             axes.axvline(at_s, color=MUTED, linewidth=0.8, linestyle=(0, (3, 2)), zorder=-8)
 
 
-def tint(axes: Axes, trial: Trial) -> None:
+def tint_faults(axes: Axes, trial: Trial) -> None:
     """Only the tint and its edges."""
     for span in fault_spans(trial):
         axes.axvspan(span.from_s, span.until_s, facecolor=SHADE, edgecolor="none", zorder=-10)
@@ -44,7 +53,7 @@ def tint(axes: Axes, trial: Trial) -> None:
                 axes.axvspan(edge.from_s, edge.until_s, color=EDGE, linewidth=0.8, zorder=-9)
 
 
-def lanes_row(trial: Trial, tips: Tips) -> Row | None:
+def make_fault_row(trial: Trial, tips: Tooltips) -> PanelRow | None:
     """A lane for each thing that was broken, and above it the names of the moments."""
     lanes = _lanes(trial.head.faults)
     if not lanes:
@@ -55,46 +64,48 @@ def lanes_row(trial: Trial, tips: Tips) -> Row | None:
         axes.set_yticks([len(lanes) / 2], ["faults"])
         axes.spines["left"].set_visible(False)
         axes.tick_params(bottom=False, left=False, labelcolor=INK)
-        tint(axes, trial)
+        tint_faults(axes, trial)
         for number_, faults in enumerate(lanes.values()):
-            _draw_lane(axes, faults, number_, until_s(trial), tips)
+            _draw_lane(axes, faults, number_, trial_end_s(trial), tips)
         _name_moments(axes, trial)
 
-    return Row("", _LANE_IN * len(lanes) + 0.04, draw)
+    return PanelRow("", _LANE_IN * len(lanes) + 0.04, draw)
 
 
 def _lanes(faults: tuple[RecordedFault, ...]) -> dict[str, list[RecordedFault]]:
     by_words: dict[str, list[RecordedFault]] = {}
     by_kind: dict[str, list[RecordedFault]] = {}
     for fault in faults:
-        by_words.setdefault(f"{fault.kind} {fault.said}", []).append(fault)
+        by_words.setdefault(f"{fault.kind} {fault.description}", []).append(fault)
         by_kind.setdefault(fault.kind, []).append(fault)
     return by_words if len(by_words) <= _LANES_MAX else by_kind
 
 
 def _draw_lane(
-    axes: Axes, faults: list[RecordedFault], lane: int, end_s: float, tips: Tips
+    axes: Axes, faults: list[RecordedFault], lane: int, end_s: float, tips: Tooltips
 ) -> None:
     colour = FAULT_COLOURS.get(faults[0].kind, MUTED)
     for fault in faults:
-        span = extent(fault, end_s)
+        span = outer_span(fault, end_s)
         length_s = max(span.until_s - span.from_s, 0.002 * end_s)
         bar = axes.barh(lane + 0.5, length_s, left=span.from_s, height=0.66, color=colour)[0]
         bar.set_alpha(0.35)
-        tips.on(bar, f"{fault.kind}: {fault.said}, {_lasting(fault)}")
+        tips.attach(bar, f"{fault.kind}: {fault.description}, {_lasting(fault)}")
     _name_lane(axes, faults, lane, end_s)
 
 
 def _name_lane(axes: Axes, faults: list[RecordedFault], lane: int, end_s: float) -> None:
-    said = {fault.said for fault in faults}
-    text = f"{faults[0].kind}: {faults[0].said}" if len(said) == 1 else faults[0].kind
+    words = {fault.description for fault in faults}
+    text = f"{faults[0].kind}: {faults[0].description}" if len(words) == 1 else faults[0].kind
     if len(faults) > 1:
-        text += f" ({counted(len(faults), 'time')})"
-    first = extent(faults[0], end_s)
+        text += f" ({pluralize(len(faults), 'time')})"
+    first = outer_span(faults[0], end_s)
     right = first.from_s > 0.5 * end_s
-    at = (extent(faults[-1], end_s).until_s if right else first.from_s, lane + 0.5)
+    at = (outer_span(faults[-1], end_s).until_s if right else first.from_s, lane + 0.5)
     ha, right_pt = ("right", -4) if right else ("left", 4)
-    write(axes, short(clean(text), _LETTERS_MAX), at, (right_pt, 0), ha=ha, va="center", size=8)
+    write_text(
+        axes, shorten(printable(text), _LETTERS_MAX), at, (right_pt, 0), ha=ha, va="center", size=8
+    )
 
 
 def _lasting(fault: RecordedFault) -> str:
@@ -106,18 +117,20 @@ def _lasting(fault: RecordedFault) -> str:
 
 def _instant(span: TimeBounds) -> str:
     width_ms = 1000 * (span.until_s - span.from_s)
-    return f"{span.until_s:.2f} s (the lab took {number(width_ms, 'ms')} for that step)"
+    return f"{span.until_s:.2f} s (the lab took {format_number(width_ms, 'ms')} for that step)"
 
 
 def _name_moments(axes: Axes, trial: Trial) -> None:
     last_s, raised = -1.0, False
-    for name, said in _SHOWN_MARKS.items():
+    for name, words in _SHOWN_MARKS.items():
         at_s = trial.head.mark_s(name)
         if at_s is not None:
-            near = last_s >= 0 and at_s - last_s < _NEAR_SHARE * until_s(trial)
+            near = last_s >= 0 and at_s - last_s < _NEAR_SHARE * trial_end_s(trial)
             raised = near and not raised
             last_s = at_s
-            is_late = at_s > until_s(trial) / 2
-            text, ha = (f"{said} ↓", "right") if is_late else (f"↓ {said}", "left")
+            is_late = at_s > trial_end_s(trial) / 2
+            text, ha = (f"{words} ↓", "right") if is_late else (f"↓ {words}", "left")
             offset_pt = (3 if is_late else -3, _MOMENT_PT if raised else 2)
-            write(axes, text, (at_s, 1), offset_pt, "y", ha=ha, va="bottom", size=8, color=MUTED)
+            write_text(
+                axes, text, (at_s, 1), offset_pt, "y", ha=ha, va="bottom", size=8, color=MUTED
+            )

@@ -15,36 +15,36 @@ from chaos.report.style import (
     OK,
     STALE,
     Chart,
-    KeyLine,
-    Tips,
-    beside,
-    panel,
-    sheet,
+    LegendLine,
+    Tooltips,
+    add_legend,
+    add_panel,
+    make_figure,
 )
 from chaos.report.tables import format_table
-from chaos.report.words import number
+from chaos.report.words import format_number
 
 _HEIGHT_IN = 3.0
 
 
-def staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
+def draw_staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
     """None without points."""
     curves = [curve for curve in curves if curve.points]
     if not curves:
         return None
-    figure, tips = sheet(_HEIGHT_IN + 0.75), Tips()
-    axes = panel(figure, top_in=0.2, height_in=_HEIGHT_IN)
+    figure, tips = make_figure(_HEIGHT_IN + 0.75), Tooltips()
+    axes = add_panel(figure, top_in=0.2, height_in=_HEIGHT_IN)
     key = []
     for curve, colour in zip(curves, cycle((OK, FAIL, STALE, INFO))):
         _draw(axes, curve, colour, tips)
-        key.append(KeyLine(curve.mode, "●", colour))
+        key.append(LegendLine(curve.mode, "●", colour))
     _axes(axes, curves)
-    key += [KeyLine(text, ink=MUTED) for text in ("", "dots: measured", "line: predicted")]
-    beside(axes, key)
+    key += [LegendLine(text, ink=MUTED) for text in ("", "dots: measured", "line: predicted")]
+    add_legend(axes, key)
     return Chart(
         name="staleness",
         heading="How soon reads see a write: measured and predicted",
-        said=f"{_in_words(curves)} Dots are measured, with their 95 % confidence"
+        description=f"{_in_words(curves)} Dots are measured, with their 95 % confidence"
         " interval; lines are predicted from the delays measured between the nodes (PBS)."
         " A strict mode with R + W > N starts at 100 %.",
         figure=figure,
@@ -53,7 +53,7 @@ def staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
     )
 
 
-def interval(point: StalenessPoint) -> tuple[float, float]:
+def confidence_interval(point: StalenessPoint) -> tuple[float, float]:
     """Wilson's confidence interval, in percent."""
     low, high = wilson_interval(point.measured / 100, max(point.reads, 1))
     return 100 * low, 100 * high
@@ -63,19 +63,19 @@ def _in_words(curves: Sequence[StalenessCurve]) -> str:
     points = [point for curve in curves for point in curve.points]
     widest = max(points, key=lambda point: point.error)
     return (
-        f"Measured and predicted differ by at most {number(widest.error)} points,"
-        f" {number(widest.after_ms, 'ms')} after the acknowledgement."
+        f"Measured and predicted differ by at most {format_number(widest.error)} points,"
+        f" {format_number(widest.after_ms, 'ms')} after the acknowledgement."
     )
 
 
-def _draw(axes: Axes, curve: StalenessCurve, colour: str, tips: Tips) -> None:
+def _draw(axes: Axes, curve: StalenessCurve, colour: str, tips: Tooltips) -> None:
     after_ms = [point.after_ms for point in curve.points]
     axes.plot(after_ms, [point.predicted for point in curve.points], color=colour)
     for point in curve.points:
-        low, high = interval(point)
+        low, high = confidence_interval(point)
         axes.plot([point.after_ms] * 2, [low, high], color=colour, linewidth=0.9, alpha=0.7)
         [dot] = axes.plot(point.after_ms, point.measured, "o", color=colour, ms=5, clip_on=False)
-        tips.on(dot, _row(curve, point))
+        tips.attach(dot, _row(curve, point))
 
 
 def _axes(axes: Axes, curves: Sequence[StalenessCurve]) -> None:

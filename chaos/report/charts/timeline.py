@@ -11,8 +11,8 @@ from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
 from chaos.checkers.recordings.recording import Operation, Outcome, Sample, Trial
 from chaos.checkers.support.counters import hints_held
-from chaos.report.charts.shading import lanes_row, shade
-from chaos.report.notes import Notes
+from chaos.report.charts.shading import make_fault_row, shade_faults
+from chaos.report.notes import Anomalies
 from chaos.report.style import (
     ANSWERED,
     INK,
@@ -24,30 +24,30 @@ from chaos.report.style import (
     PAPER,
     STALE,
     Chart,
-    KeyLine,
-    Row,
-    Tips,
-    beside,
-    stacked,
-    write,
+    LegendLine,
+    PanelRow,
+    Tooltips,
+    add_legend,
+    stack_panels,
+    write_text,
 )
 from chaos.report.times import (
-    Bins,
+    TimeBins,
     answered_by_bin,
-    bins_of,
-    during,
+    chart_start_s,
+    choose_windows,
     fault_spans,
-    from_s,
-    load_of,
+    load_requests,
+    make_bins,
     modes_of,
-    of_side,
-    percent_ok,
+    percent_answered,
     quantile,
+    requests_of_side,
     side_name,
     sides_of,
-    until_s,
+    trial_end_s,
 )
-from chaos.report.words import number
+from chaos.report.words import format_number
 
 _MARKERS = {Outcome.OK: ".", Outcome.INFO: "^", Outcome.FAIL: "x"}
 _SIGNS = {Outcome.OK: "●", Outcome.INFO: "▲", Outcome.FAIL: "✕"}
@@ -62,10 +62,10 @@ _LINK_IN = 0.15
 _CURVE_IN = 0.62
 
 
-def timeline(trial: Trial, notes: Notes) -> Chart | None:
+def draw_timeline(trial: Trial, notes: Anomalies) -> Chart | None:
     """None if the trial has neither requests nor samples."""
-    tips = Tips()
-    sides = sides_of(trial) if load_of(trial) else ()
+    tips = Tooltips()
+    sides = sides_of(trial) if load_requests(trial) else ()
     measured = [
         *(_latency_row(trial, side) for side in sides),
         *(_answered_row(trial, side) for side in sides),
@@ -74,20 +74,22 @@ def timeline(trial: Trial, notes: Notes) -> Chart | None:
     ]
     if not measured:
         return None
-    lanes = lanes_row(trial, tips)
+    lanes = make_fault_row(trial, tips)
     rows = [*([lanes] if lanes else []), *measured]
     return Chart(
         name=f"{trial.name}-timeline",
         heading="What happened, second by second",
-        said=f"{_in_words(trial)}{_repair_in_words(trial)}{_how_to_read(trial)}",
-        figure=stacked(rows, from_s=from_s(trial), until_s=until_s(trial), names=modes_of(trial)),
+        description=f"{_in_words(trial)}{_repair_in_words(trial)}{_how_to_read(trial)}",
+        figure=stack_panels(
+            rows, from_s=chart_start_s(trial), until_s=trial_end_s(trial), names=modes_of(trial)
+        ),
         tips=tips,
     )
 
 
 def _how_to_read(trial: Trial) -> str:
     text = ""
-    if load_of(trial):
+    if load_requests(trial):
         text = (
             " Each dot is a request: when it was sent, and its latency, counted from when it was"
             " due. Below is the share of requests that were answered, mode by mode."
@@ -98,44 +100,46 @@ def _how_to_read(trial: Trial) -> str:
 
 
 def _in_words(trial: Trial) -> str:
-    operations, counted_in = load_of(trial), during(trial)
+    operations, counted_in = load_requests(trial), choose_windows(trial)
     if not operations:
         return "Clients sent no request; the curves are what the nodes reported."
     shares = [
-        f"{side_name(trial, side)} {number(answered, '%')}"
+        f"{side_name(trial, side)} {format_number(answered, '%')}"
         for side in sides_of(trial)
-        if (answered := percent_ok(of_side(operations, side), counted_in)) is not None
+        if (answered := percent_answered(requests_of_side(operations, side), counted_in))
+        is not None
     ]
     if not shares:
-        return f"Clients sent no request {counted_in.said}."
-    when = f" ({counted_in.spans[0].said})" if len(fault_spans(trial)) == 1 else ""
-    return f"Requests answered {counted_in.said}{when}, in all modes: {', '.join(shares)}."
+        return f"Clients sent no request {counted_in.description}."
+    when = f" ({counted_in.spans[0].description})" if len(fault_spans(trial)) == 1 else ""
+    return f"Requests answered {counted_in.description}{when}, in all modes: {', '.join(shares)}."
 
 
 def _repair_in_words(trial: Trial) -> str:
     over_s, equal_s = trial.head.mark_s("healed"), trial.head.mark_s("converged")
     if over_s is None:
         return ""
-    when = "never" if equal_s is None else f"{number(equal_s - over_s, 's')} after the fault"
+    when = "never" if equal_s is None else f"{format_number(equal_s - over_s, 's')} after the fault"
     return (
         f" The lab found all replicas equal and all hints gone: {when}. It compares them once"
-        f" faults and load have ended, and then allows {number(trial.head.convergence_s_max, 's')}."
+        " faults and load have ended, and then allows"
+        f" {format_number(trial.head.convergence_s_max, 's')}."
     )
 
 
-def _latency_row(trial: Trial, side: str) -> Row:
-    operations = of_side(load_of(trial), side)
+def _latency_row(trial: Trial, side: str) -> PanelRow:
+    operations = requests_of_side(load_requests(trial), side)
 
     def draw(axes: Axes) -> None:
         axes.set_yscale("log")
-        shade(axes, trial)
+        shade_faults(axes, trial)
         axes.grid(axis="y")
         for outcome in Outcome:
             _scatter(axes, [one for one in operations if one.outcome is outcome], outcome)
         _latency_axis(axes, [one.latency_s for one in operations])
-        beside(axes, _key_of_outcomes(operations))
+        add_legend(axes, _key_of_outcomes(operations))
 
-    return Row(f"Latency, {side_name(trial, side)}", _LATENCY_IN, draw)
+    return PanelRow(f"Latency, {side_name(trial, side)}", _LATENCY_IN, draw)
 
 
 def _scatter(axes: Axes, operations: Sequence[Operation], outcome: Outcome) -> None:
@@ -164,14 +168,14 @@ def _duration(value_s: float) -> str:
     return f"{value_s:g} s" if value_s >= 1 else f"{1000 * value_s:g} ms"
 
 
-def _key_of_outcomes(operations: Sequence[Operation]) -> list[KeyLine]:
-    key: list[KeyLine] = []
+def _key_of_outcomes(operations: Sequence[Operation]) -> list[LegendLine]:
+    key: list[LegendLine] = []
     for outcome in Outcome:
         latencies_s = [one.latency_s for one in operations if one.outcome is outcome]
         if latencies_s:
             text = f"{_MEANINGS[outcome]}: {len(latencies_s):,}"
-            key.append(KeyLine(text, _SIGNS[outcome], OUTCOME_COLOURS[outcome]))
-            key.append(KeyLine(_quantiles(latencies_s), " ", ink=MUTED))
+            key.append(LegendLine(text, _SIGNS[outcome], OUTCOME_COLOURS[outcome]))
+            key.append(LegendLine(_quantiles(latencies_s), " ", ink=MUTED))
     return key
 
 
@@ -182,30 +186,30 @@ def _quantiles(latencies_s: Sequence[float]) -> str:
 
 def _rounded(value_s: float) -> str:
     if value_s >= 1:
-        return number(value_s, "s")
-    return number(1000 * value_s if value_s < _WHOLE_MS_S else round(1000 * value_s), "ms")
+        return format_number(value_s, "s")
+    return format_number(1000 * value_s if value_s < _WHOLE_MS_S else round(1000 * value_s), "ms")
 
 
-def _answered_row(trial: Trial, side: str) -> Row:
-    operations, modes = of_side(load_of(trial), side), modes_of(trial)
-    bins, counted_in = bins_of(until_s(trial)), during(trial)
+def _answered_row(trial: Trial, side: str) -> PanelRow:
+    operations, modes = requests_of_side(load_requests(trial), side), modes_of(trial)
+    bins, counted_in = make_bins(trial_end_s(trial)), choose_windows(trial)
 
     def draw(axes: Axes) -> None:
         by_mode = {mode: [one for one in operations if one.mode == mode] for mode in modes}
         shares = {mode: answered_by_bin(asked, bins) for mode, asked in by_mode.items()}
         _strips(axes, [bin_ * bins.step_s for bin_ in range(bins.count + 1)], shares)
-        shade(axes, trial)
+        shade_faults(axes, trial)
         for place, asked in enumerate(by_mode.values()):
-            share = number(percent_ok(asked, counted_in), "%")
-            write(axes, share, (1, place + 0.5), (8, 0), "x", va="center", size=8.6)
-        write(axes, counted_in.said, (1, 1), (8, 5), "xy", size=8, color=MUTED)
+            share = format_number(percent_answered(asked, counted_in), "%")
+            write_text(axes, share, (1, place + 0.5), (8, 0), "x", va="center", size=8.6)
+        write_text(axes, counted_in.description, (1, 1), (8, 5), "xy", size=8, color=MUTED)
 
-    return Row(f"Answered, {side_name(trial, side)}", _STRIP_IN * len(modes), draw)
+    return PanelRow(f"Answered, {side_name(trial, side)}", _STRIP_IN * len(modes), draw)
 
 
-def _silence_row(trial: Trial) -> Row | None:
+def _silence_row(trial: Trial) -> PanelRow | None:
     """The links between nodes that carried no reply between two samples; None if all always did."""
-    samples = [one for one in trial.samples if one.link_bytes and one.at_s >= from_s(trial)]
+    samples = [one for one in trial.samples if one.link_bytes and one.at_s >= chart_start_s(trial)]
     carried = {
         link: [
             100 * (after.link_bytes.get(link) != before.link_bytes.get(link))
@@ -220,11 +224,13 @@ def _silence_row(trial: Trial) -> Row | None:
 
     def draw(axes: Axes) -> None:
         _strips(axes, [sample.at_s for sample in samples], silent)
-        shade(axes, trial)
+        shade_faults(axes, trial)
         key = (("no reply", 0.0), ("replies", 1.0))
-        beside(axes, [KeyLine(text, "■", to_hex(ANSWERED(share))) for text, share in key])
+        add_legend(axes, [LegendLine(text, "■", to_hex(ANSWERED(share))) for text, share in key])
 
-    return Row("Links that fell silent (n1>n2: n1 asks n2)", _LINK_IN * max(len(silent), 2), draw)
+    return PanelRow(
+        "Links that fell silent (n1>n2: n1 asks n2)", _LINK_IN * max(len(silent), 2), draw
+    )
 
 
 def _strips(
@@ -241,7 +247,7 @@ def _strips(
     axes.spines["left"].set_visible(False)
 
 
-def _curve_rows(trial: Trial, notes: Notes) -> list[Row]:
+def _curve_rows(trial: Trial, notes: Anomalies) -> list[PanelRow]:
     rows = [
         _rate_row(trial, "Stale reads a second", notes.stale, STALE),
         _rate_row(
@@ -265,30 +271,32 @@ def _hints(sample: Sample) -> float | None:
 
 def _sampled_row(
     trial: Trial, title: str, value_of: Callable[[Sample], float | None], colour: str
-) -> Row | None:
+) -> PanelRow | None:
     points = [(sample.at_s, value_of(sample)) for sample in trial.samples]
     known = [(at_s, value) for at_s, value in points if value is not None]
     if not known:
         return None
-    return Row(title, _CURVE_IN, lambda axes: _curve(axes, trial, known, colour))
+    return PanelRow(title, _CURVE_IN, lambda axes: _curve(axes, trial, known, colour))
 
 
-def _rate_row(trial: Trial, title: str, indexes: frozenset[int] | None, colour: str) -> Row | None:
+def _rate_row(
+    trial: Trial, title: str, indexes: frozenset[int] | None, colour: str
+) -> PanelRow | None:
     """When these requests were sent; None if nobody looked for them."""
-    if indexes is None or not load_of(trial):
+    if indexes is None or not load_requests(trial):
         return None
-    bins = bins_of(until_s(trial))
+    bins = make_bins(trial_end_s(trial))
     counts = [0] * bins.count
-    for operation in load_of(trial):
+    for operation in load_requests(trial):
         counts[bins.index(operation.invoked_s)] += operation.index in indexes
     rates = [count / bins.step_s for count in counts]
     return _binned_row(trial, title, bins, rates, colour)
 
 
-def _siblings_row(trial: Trial) -> Row | None:
-    bins = bins_of(until_s(trial))
+def _siblings_row(trial: Trial) -> PanelRow | None:
+    bins = make_bins(trial_end_s(trial))
     most: list[int] = [0] * bins.count
-    for operation in load_of(trial):
+    for operation in load_requests(trial):
         index = bins.index(operation.returned_s)
         most[index] = max(most[index], len(operation.shown or ()))
     if max(most) < 2:
@@ -296,9 +304,11 @@ def _siblings_row(trial: Trial) -> Row | None:
     return _binned_row(trial, "Siblings: most values in one answer", bins, most, INK)
 
 
-def _binned_row(trial: Trial, title: str, bins: Bins, values: Sequence[float], colour: str) -> Row:
+def _binned_row(
+    trial: Trial, title: str, bins: TimeBins, values: Sequence[float], colour: str
+) -> PanelRow:
     points = [(bin_ * bins.step_s, value) for bin_, value in enumerate([*values, values[-1]])]
-    return Row(title, _CURVE_IN, lambda axes: _curve(axes, trial, points, colour))
+    return PanelRow(title, _CURVE_IN, lambda axes: _curve(axes, trial, points, colour))
 
 
 def _curve(axes: Axes, trial: Trial, points: Sequence[tuple[float, float]], colour: str) -> None:
@@ -306,10 +316,14 @@ def _curve(axes: Axes, trial: Trial, points: Sequence[tuple[float, float]], colo
     highest = max(values)
     axes.set_ylim(0, 1.12 * highest or 1)
     axes.set_yticks([0, highest] if highest else [0])
-    axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: number(value)))
-    shade(axes, trial)
+    axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: format_number(value)))
+    shade_faults(axes, trial)
     axes.fill_between(at_s, values, step="post", color=colour, alpha=0.18, linewidth=0)
     axes.step(at_s, values, where="post", color=colour)
     axes.axhline(0, color=LINE, linewidth=0.8)
-    said = (f"at most {number(highest)}", f"last {number(values[-1])}") if highest else ("none",)
-    beside(axes, [KeyLine(text, ink=MUTED) for text in said])
+    words = (
+        (f"at most {format_number(highest)}", f"last {format_number(values[-1])}")
+        if highest
+        else ("none",)
+    )
+    add_legend(axes, [LegendLine(text, ink=MUTED) for text in words])

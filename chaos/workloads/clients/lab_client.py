@@ -21,7 +21,7 @@ from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, KeyList, Operation, Outcome
 from chaos.checkers.recordings.values import TaggedValue, text_of
 from chaos.workloads.clients.bulk import BulkBucket
-from chaos.workloads.clients.redis import RedisClient, Servers
+from chaos.workloads.clients.redis import RedisClient, RedisServers
 from dynamo.client.buckets import BucketClient, OnReceipt
 from dynamo.client.client import Client
 from dynamo.client.datatypes.keys import Fetched
@@ -88,7 +88,7 @@ class Reply:
         return self.outcome is Outcome.OK
 
 
-class History:
+class RequestLog:
     """What all clients of a trial did, numbered as it was invoked.
 
     Attributes:
@@ -122,7 +122,7 @@ class History:
             for operation in operations
         )
 
-    def remark(self, index: int, note: str) -> None:
+    def add_note(self, index: int, note: str) -> None:
         """Add a note to an operation that has returned."""
         self._remarks[index] = note
 
@@ -219,10 +219,10 @@ class LabClient:
         name: str,
         side: str,
         urls: Mapping[str, str],
-        history: History,
+        history: RequestLog,
         timeout_s: float,
         login: CredentialOptions = NO_LOGIN,
-        redis: Servers | None = None,
+        redis: RedisServers | None = None,
     ) -> None:
         """Opens nothing yet. `urls` are by node, and `login` is for a secure cluster."""
         self.name = self.base = name
@@ -230,7 +230,7 @@ class LabClient:
         self.nodes = tuple(urls)
         self.timeout_s = timeout_s
         self.history = history
-        self.redis = RedisClient(redis or Servers(), timeout_s)
+        self.redis = RedisClient(redis or RedisServers(), timeout_s)
         self._urls = dict(urls)
         self._login = login
         self._clients: dict[str, Client] = {}

@@ -35,13 +35,13 @@ Word = str | int
 class CommandError(Exception):
     """An error reply, or no reply. `definite`: the command surely had no effect."""
 
-    def __init__(self, said: str, *, definite: bool) -> None:
-        super().__init__(said)
+    def __init__(self, text: str, *, definite: bool) -> None:
+        super().__init__(text)
         self.definite = definite
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Servers:
+class RedisServers:
     """What a client is told about the servers.
 
     Attributes:
@@ -62,7 +62,7 @@ class Servers:
 class RedisClient:
     """Keeps connections to the nodes, and remembers the master until that fails."""
 
-    def __init__(self, servers: Servers, timeout_s: float) -> None:
+    def __init__(self, servers: RedisServers, timeout_s: float) -> None:
         self._servers = servers
         self._timeout_s = timeout_s
         self._pools: dict[tuple[str, int], ConnectionPool] = {}
@@ -133,13 +133,13 @@ class RedisClient:
                     replies.append(await connection.read_response())
                 return replies
         except (RedisError, OSError) as error:
-            said, code = str(error) or "no reply in time", getattr(error, "status_code", None)
-            said = f"{code} {said}" if code and not said.startswith(code) else said
-            is_refused = isinstance(error, ResponseError) and not _UNKNOWN.match(said)
+            text, code = str(error) or "no reply in time", getattr(error, "status_code", None)
+            text = f"{code} {text}" if code and not text.startswith(code) else text
+            is_refused = isinstance(error, ResponseError) and not _UNKNOWN.match(text)
             is_refused &= not replies  # a refused WAIT does not undo its write
             if connection is not None and len(commands) > 1:  # a reply may still be on its way
                 await connection.disconnect(nowait=True)
-            raise CommandError(said, definite=connection is None or is_refused) from error
+            raise CommandError(text, definite=connection is None or is_refused) from error
         finally:
             if connection is not None:
                 await pool.release(connection)

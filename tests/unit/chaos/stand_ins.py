@@ -24,7 +24,7 @@ from chaos.experiments.trial.deployments.deployment import Deployment
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
 from chaos.experiments.trial.sampling import Sampler
 from chaos.faults.links import Link, LinkEffect
-from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from dynamo.config import NodeConfig
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import Overloaded, StartupError
@@ -246,7 +246,7 @@ class Cluster:
             nodes=NAMES,
             convergence_s_max=convergence_s_max,
         )
-        history = History(asyncio.get_running_loop().time)
+        history = RequestLog(asyncio.get_running_loop().time)
         return TrialContext(
             plan,
             self.lab,

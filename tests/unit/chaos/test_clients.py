@@ -12,7 +12,7 @@ from aiohttp.test_utils import unused_port
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.checkers.recordings.values import named
-from chaos.workloads.clients.lab_client import NEVER_RETURNED, History, LabClient, Reply, Target
+from chaos.workloads.clients.lab_client import NEVER_RETURNED, LabClient, Reply, RequestLog, Target
 from dynamo.errors import BadRequest
 from tests.unit.chaos.little_store import Answer, LittleStore, little_store
 
@@ -28,7 +28,7 @@ async def store() -> AsyncIterator[LittleStore]:
 
 @asynccontextmanager
 async def client_of(url: str, *, timeout_s: float = 5.0) -> AsyncIterator[LabClient]:
-    history = History(itertools.count(0.0, 0.5).__next__)
+    history = RequestLog(itertools.count(0.0, 0.5).__next__)
     async with LabClient("c1", "A", {"n1": url}, history, timeout_s) as client:
         yield client
 

@@ -14,6 +14,7 @@ from chaos.clusters.real import disks
 from chaos.experiments.trial import nemesis
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import KillTrigger
+from chaos.workloads.clients.lab_client import Target
 from tests.unit.chaos.stand_ins import MODE, Cluster
 
 WRITES = """
@@ -71,8 +72,8 @@ async def test_a_kill_waits_for_an_acknowledged_write(cluster):
     stage = cluster.stage()
 
     def answer(action, outcome):
-        where = {"workload": "w", "bucket": "b", "key": "k", "node": "n1", "intended_s": None}
-        stage.history.end(stage.history.invoke(stage.clients["c1"], action, MODE, **where), outcome)
+        target = Target(MODE, "w", "b", "k", "n1")
+        stage.history.end(stage.history.invoke(stage.clients["c1"], action, target), outcome)
 
     answer(Action.PUT, Outcome.OK)
     killing = asyncio.create_task(broken_once(stage, "kill n1,n2", KillTrigger.ACKNOWLEDGEMENT))
@@ -93,7 +94,10 @@ async def test_a_kill_pauses_the_load_and_waits_until_the_store_is_written(clust
     assert (cluster.done, stage.pauses) == ([], 1)
     os.utime(cluster.store, (1, 1))
     await killing
-    assert (stage.faults[0].said, stage.pauses) == (f"n1 is killed{KillTrigger.CHECKPOINT}", 0)
+    assert (stage.faults[0].description, stage.pauses) == (
+        f"n1 is killed{KillTrigger.CHECKPOINT}",
+        0,
+    )
 
 
 async def test_a_kill_whose_moment_does_not_come_happens_and_does_not_claim_it(
@@ -102,7 +106,7 @@ async def test_a_kill_whose_moment_does_not_come_happens_and_does_not_claim_it(
     monkeypatch.setattr(nemesis, "_TRIGGER_S_MAX", 0.0)
     stage = cluster.stage()
     await broken_once(stage, "kill n1", KillTrigger.CHECKPOINT)
-    assert stage.faults[0].said == "n1 is killed"
+    assert stage.faults[0].description == "n1 is killed"
 
 
 async def test_a_pause_of_the_load_is_no_fault(cluster):

@@ -18,7 +18,7 @@ def test_a_fault_is_kept_with_both_its_edges() -> None:
     assert log.faults[number].ended is None
     log.end(number, edge(3))
     fault = log.faults[number]
-    assert (fault.kind, fault.said, fault.targets) == ("kill", "n1 killed", ("n1",))
+    assert (fault.kind, fault.description, fault.targets) == ("kill", "n1 killed", ("n1",))
     assert (fault.began, fault.ended) == (edge(1), edge(3))
 
 
@@ -46,7 +46,7 @@ def test_faults_stay_in_the_order_in_which_they_came_about() -> None:
     outer = log.begin("cut", "outer", ["n1->n2"], edge(1))
     log.end(log.begin("kill", "inner", ["n3"], edge(2)), edge(3))
     log.end(outer, edge(4))
-    assert [fault.said for fault in log.faults] == ["outer", "inner"]
+    assert [fault.description for fault in log.faults] == ["outer", "inner"]
     assert [fault.ended for fault in log.faults] == [edge(4), edge(3)]
 
 

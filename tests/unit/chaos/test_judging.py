@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from chaos.checkers.findings import Availability, Findings, Judgement, Measurement, observe
-from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, verdict_on
+from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, verdict_of_run
 from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
 from chaos.checkers.rules import health, lost_writes
 from chaos.checkers.support.arrivals import LATE_S_MAX, OVERFULL
@@ -16,10 +16,10 @@ from chaos.experiments.runner.judging import (
     SENT,
     TO_THE_END,
     TRIED,
-    all_sent,
-    judge,
-    notes,
-    spoiled,
+    check_load_was_sent,
+    find_anomalies,
+    judge_run,
+    why_invalid,
 )
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan
@@ -83,7 +83,7 @@ def judged(
         availability=tuple(rows),
         rules=tuple(rules),
     )
-    return judge(Concluding(findings), recording(trial))
+    return judge_run(Concluding(findings), recording(trial))
 
 
 def of_rule(judgement: Judgement, rule: Rule) -> RuleOutcome:
@@ -122,14 +122,14 @@ def test_a_broken_lab_or_a_busy_machine_spoils_measurements_and_hides_no_loss(sp
 
 def test_a_trial_that_proves_nothing_hides_no_failure_of_another():
     invalid, fails = own(INVALID, trial="a"), own(FAIL, trial="b")
-    assert verdict_on([invalid, fails]) is FAIL
-    assert verdict_on([invalid, own(FAIL, trial="a")]) is INVALID
-    assert verdict_on([invalid, own(FAIL)]) is INVALID  # nobody knows of which trial it is
+    assert verdict_of_run([invalid, fails]) is FAIL
+    assert verdict_of_run([invalid, own(FAIL, trial="a")]) is INVALID
+    assert verdict_of_run([invalid, own(FAIL)]) is INVALID  # nobody knows of which trial it is
 
 
 def test_one_trial_that_fails_is_enough() -> None:
     run = recording(healthy(), named(losing(), "second"), named(healthy(), "third"))
-    judgement = judge(Concluding(Findings()), run)
+    judgement = judge_run(Concluding(Findings()), run)
     assert judgement.verdict is FAIL
     failed = [rule.trial for rule in judgement.findings.rules if rule.verdict is FAIL]
     assert set(failed) == {"second"}
@@ -147,7 +147,7 @@ def test_the_words_of_the_experiment_and_of_the_run_are_handed_on() -> None:
 
 
 def test_a_run_without_trials_passes_nothing() -> None:
-    judgement = judge(Concluding(Findings()), recording())
+    judgement = judge_run(Concluding(Findings()), recording())
     assert judgement.verdict is INVALID
     assert of_rule(judgement, TRIED).verdict is INVALID
 
@@ -242,14 +242,14 @@ def test_arrivals_that_were_never_sent_make_the_run_worthless() -> None:
     told.write("x")
     told.read(outcome=Outcome.FAIL)
     told.operations[-1] = msgspec.structs.replace(told.operations[-1], error=OVERFULL)
-    outcome = all_sent(told.trial())
+    outcome = check_load_was_sent(told.trial())
     assert (outcome.rule, outcome.verdict) == (SENT.name, INVALID)
     assert is_unknown_for(outcome, OVERFULL)
 
 
 def test_a_load_that_lags_behind_its_plan_is_not_the_one_that_was_meant() -> None:
-    assert all_sent(healthy(figures={LATE: LATE_S_MAX})).verdict is PASS
-    late = all_sent(healthy(figures={LATE: LATE_S_MAX + 0.1}))
+    assert check_load_was_sent(healthy(figures={LATE: LATE_S_MAX})).verdict is PASS
+    late = check_load_was_sent(healthy(figures={LATE: LATE_S_MAX + 0.1}))
     assert late.verdict is INVALID
     assert late.numbers == {"longest_delay_s": LATE_S_MAX + 0.1}
 
@@ -275,7 +275,7 @@ def test_pictures_show_stale_reads_and_lost_writes() -> None:
     stale = told.read(old, by="c2")
     told.read(new, by="c3")
     told.ends(old)
-    noted = notes(recording(told.trial()))["t"]
+    noted = find_anomalies(recording(told.trial()))["t"]
     assert (noted.stale, noted.lost) == (frozenset({stale.index}), frozenset({new.index}))
 
 
@@ -283,7 +283,7 @@ def test_pictures_show_every_lost_write_and_not_only_the_few_that_are_evidence()
     told = Told()
     lost = [told.write(f"x{number}", by=f"c{number}") for number in range(20)]
     told.ends()
-    noted = notes(recording(told.trial()))["t"]
+    noted = find_anomalies(recording(told.trial()))["t"]
     assert noted.lost == frozenset(write.index for write in lost)
 
 
@@ -291,11 +291,11 @@ def test_pictures_show_what_clocks_decided_against() -> None:
     told = Told(mode=LWW)
     loser, winner = told.write("x", by="c1"), told.write("y", by="c2")
     told.ends(winner)
-    assert notes(recording(told.trial()))["t"].lost == frozenset({loser.index})
+    assert find_anomalies(recording(told.trial()))["t"].lost == frozenset({loser.index})
 
 
 def test_where_all_is_well_pictures_show_nothing() -> None:
-    noted = notes(recording(healthy()))["t"]
+    noted = find_anomalies(recording(healthy()))["t"]
     assert (noted.stale, noted.lost) == (frozenset(), frozenset())
 
 
@@ -333,17 +333,17 @@ def test_only_a_starved_machine_excuses_a_node_that_runs_but_does_not_serve(tria
     assert "n3" in "".join([*crashed.unknown, *(one.description for one in crashed.breaches)])
     assert of_rule(judgement, TO_THE_END).verdict is verdict
     assert judgement.verdict is verdict
-    assert bool(spoiled(Concluding(Findings()), trial)) == (verdict is INVALID)
+    assert bool(why_invalid(Concluding(Findings()), trial)) == (verdict is INVALID)
 
 
 def test_a_trial_that_the_machine_spoiled_is_repeated_unless_a_rule_was_broken():
     experiment = Concluding(Findings())
     late = {LATE: LATE_S_MAX + 1}
-    assert spoiled(experiment, healthy(figures=late))
-    assert not spoiled(experiment, healthy())
-    assert not spoiled(experiment, losing(figures=late))
+    assert why_invalid(experiment, healthy(figures=late))
+    assert not why_invalid(experiment, healthy())
+    assert not why_invalid(experiment, losing(figures=late))
     experiment.safety = (lambda _: own(FAIL, is_safety=True),)
-    assert not spoiled(experiment, healthy(figures=late))
+    assert not why_invalid(experiment, healthy(figures=late))
 
 
 def test_a_report_names_only_the_cuts_that_were_made():

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome
-from chaos.checkers.support.arrivals import OVERFULL, evenly, poisson
+from chaos.checkers.support.arrivals import OVERFULL, even_arrivals, poisson_arrivals
 from chaos.errors import LabError, SettingError
 from chaos.experiments.trial.load import Load, Stream
-from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.workload import Workload
 
 MODE = ConsistencyMode(r=2, w=2, sloppy=True)
@@ -51,16 +51,16 @@ class Steps(Workload):
 
 
 @pytest.fixture
-async def history() -> History:
-    return History(asyncio.get_running_loop().time)
+async def history() -> RequestLog:
+    return RequestLog(asyncio.get_running_loop().time)
 
 
-def client(history: History, name: str = "c1", timeout_s: float = 0.05) -> LabClient:
+def client(history: RequestLog, name: str = "c1", timeout_s: float = 0.05) -> LabClient:
     return LabClient(name, "A", {"n1": "http://127.0.0.1:1"}, history, timeout_s)
 
 
 def load(
-    history: History,
+    history: RequestLog,
     *streams: Stream,
     seed: int = 1,
     under_way_max: int = 90,
@@ -80,21 +80,21 @@ def distances(intended_s: Iterator[float]) -> list[float]:
 
 @given(st.floats(0.01, 10_000), st.integers(0, 2**32), st.integers(1, 200))
 def test_even_arrivals_are_as_many_as_their_rate_says(rate: float, seed: int, count: int) -> None:
-    due_s = list(islice(evenly(rate, Random(seed)), count))
+    due_s = list(islice(even_arrivals(rate, Random(seed)), count))
     assert all(number <= at_s * rate + 1e-6 for number, at_s in enumerate(due_s))
     assert all(at_s * rate <= number + 1 + 1e-6 for number, at_s in enumerate(due_s))
 
 
 @given(st.integers(0, 2**32))
 def test_random_arrivals_come_in_order_at_their_rate_on_average(seed: int) -> None:
-    due_s = list(islice(poisson(50.0, Random(seed)), 4000))
+    due_s = list(islice(poisson_arrivals(50.0, Random(seed)), 4000))
     assert due_s == sorted(due_s)
     assert 50 * 0.85 < 4000 / due_s[-1] < 50 * 1.15
     spread = [later - earlier for earlier, later in pairwise(due_s)]
     assert sum(distance < 0.02 for distance in spread) > sum(d >= 0.02 for d in spread)
 
 
-async def test_arrivals_keep_to_their_plan_while_requests_wait(history: History) -> None:
+async def test_arrivals_keep_to_their_plan_while_requests_wait(history: RequestLog) -> None:
     answered = asyncio.Event()
 
     async def wait(client: LabClient) -> None:
@@ -108,7 +108,7 @@ async def test_arrivals_keep_to_their_plan_while_requests_wait(history: History)
     assert names == tuple(f"c1.{number}" for number in range(1, 11))
 
 
-async def test_a_name_is_free_again_when_its_step_is_over(history: History) -> None:
+async def test_a_name_is_free_again_when_its_step_is_over(history: RequestLog) -> None:
     steps = Steps()
     async with load(history, Stream(workload=steps, client=client(history), rate_hz=500)).running():
         await steps.until_begun(20)
@@ -116,7 +116,7 @@ async def test_a_name_is_free_again_when_its_step_is_over(history: History) -> N
 
 
 async def test_a_sequential_step_waits_for_the_one_before_and_is_due_all_the_same(
-    history: History,
+    history: RequestLog,
 ) -> None:
     at_once = [0, 0]
 
@@ -143,7 +143,7 @@ async def test_a_sequential_step_waits_for_the_one_before_and_is_due_all_the_sam
 
 
 async def test_an_arrival_that_finds_no_room_is_taken_down_as_the_labs_failure(
-    history: History,
+    history: RequestLog,
 ) -> None:
     answered = asyncio.Event()
 
@@ -172,7 +172,7 @@ async def test_an_arrival_that_finds_no_room_is_taken_down_as_the_labs_failure(
 
 
 async def test_a_client_has_room_for_so_many_steps_in_all_its_streams_together(
-    history: History,
+    history: RequestLog,
 ) -> None:
     async def wait(client: LabClient) -> None:
         await asyncio.Event().wait()
@@ -191,7 +191,7 @@ async def test_a_client_has_room_for_so_many_steps_in_all_its_streams_together(
     assert sorted(names) == ["c1.1", "c1.2", "c1.3", "c1.4"]
 
 
-async def test_steps_under_way_may_end_when_the_load_is_stopped(history: History) -> None:
+async def test_steps_under_way_may_end_when_the_load_is_stopped(history: RequestLog) -> None:
     answered = asyncio.Event()
 
     async def wait(client: LabClient) -> None:
@@ -209,7 +209,9 @@ async def test_steps_under_way_may_end_when_the_load_is_stopped(history: History
     assert steps.ended == len(steps.begun) == begun
 
 
-async def test_what_does_not_end_is_cut_short_when_a_request_had_its_time(history: History) -> None:
+async def test_what_does_not_end_is_cut_short_when_a_request_had_its_time(
+    history: RequestLog,
+) -> None:
     async def hang(client: LabClient) -> None:
         await asyncio.Event().wait()
 
@@ -228,7 +230,7 @@ async def test_what_does_not_end_is_cut_short_when_a_request_had_its_time(histor
 
 @pytest.mark.parametrize("sequential", [False, True])
 async def test_an_exception_in_a_step_ends_the_block_and_is_raised(
-    history: History, sequential: bool
+    history: RequestLog, sequential: bool
 ) -> None:
     async def fail(client: LabClient) -> None:
         raise ZeroDivisionError
@@ -246,7 +248,7 @@ async def test_an_exception_in_a_step_ends_the_block_and_is_raised(
 
 
 async def test_an_exception_in_the_block_ends_the_load_and_is_raised_as_it_is(
-    history: History,
+    history: RequestLog,
 ) -> None:
     steps = Steps()
     stream = Stream(workload=steps, client=client(history), rate_hz=100)
@@ -263,7 +265,7 @@ async def test_an_exception_in_the_block_ends_the_load_and_is_raised_as_it_is(
 @pytest.mark.parametrize("at_random", [False, True])
 async def test_a_seed_decides_when_requests_are_due_and_what_they_do(at_random: bool) -> None:
     async def drawn(seed: int) -> list[tuple[float, float]]:
-        history = History(lambda: 0.0)
+        history = RequestLog(lambda: 0.0)
         steps = Steps()
         stream = Stream(workload=steps, client=client(history), rate_hz=1000, at_random=at_random)
         async with load(history, stream, seed=seed).running():
@@ -274,12 +276,12 @@ async def test_a_seed_decides_when_requests_are_due_and_what_they_do(at_random: 
 
 
 @pytest.mark.parametrize("rate_hz", [0.0, -1.0, float("nan")])
-async def test_a_rate_that_is_none_is_refused(history: History, rate_hz: float) -> None:
+async def test_a_rate_that_is_none_is_refused(history: RequestLog, rate_hz: float) -> None:
     with pytest.raises(SettingError):
         load(history, Stream(workload=Steps(), client=client(history), rate_hz=rate_hz))
 
 
-async def test_a_client_cannot_have_two_streams_of_one_workload(history: History) -> None:
+async def test_a_client_cannot_have_two_streams_of_one_workload(history: RequestLog) -> None:
     stream = Stream(workload=Steps(), client=client(history), rate_hz=1)
     with pytest.raises(SettingError, match="c1 has two streams"):
         load(history, stream, stream)

@@ -1,6 +1,6 @@
 """The table of which experiment finds which planted bug names only what exists."""
 
-from chaos.experiments.catalogue.index import named
+from chaos.experiments.catalogue.index import find_experiments
 from chaos.experiments.catalogue.soak import Soak
 from chaos.experiments.catalogue.soak_plan import FEATURES
 from tests.chaos.test_verdicts import FOUND_BY, FOUND_BY_SOAK, SOAK_S, SOAK_SEED
@@ -10,7 +10,7 @@ from tests.planted.bugs import BUGS
 def test_the_table_names_bugs_and_experiments_that_exist():
     assert FOUND_BY.keys() | FOUND_BY_SOAK.keys() <= BUGS.keys()
     for experiment, _ in FOUND_BY.values():
-        assert named(experiment)
+        assert find_experiments(experiment)
 
 
 def test_the_seed_of_the_soak_still_draws_what_finds_its_bugs():

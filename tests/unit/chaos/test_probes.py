@@ -137,7 +137,7 @@ async def test_what_fails_three_times_counts(monkeypatch: pytest.MonkeyPatch) ->
     probe, waited_s = await tried(monkeypatch, primitive, *[seen] * 3)
     assert not probe.passed
     assert len(waited_s) == 3
-    assert probe.said == f"expected {primitive.expected}; seen {seen}"
+    assert probe.description == f"expected {primitive.expected}; seen {seen}"
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from chaos.checkers.recordings.recording import (
     Trial,
     TrialEvent,
     TrialHead,
-    load,
+    load_recording,
     read_run,
     save_run,
     save_trial,
@@ -73,13 +73,13 @@ TRIAL = Trial(
         faults=(
             RecordedFault(
                 kind="cut",
-                said="n1 | n2",
+                description="n1 | n2",
                 targets=("n1->n2",),
                 began=TimeBounds(from_s=1.0, until_s=1.5),
             ),
         ),
         placements=(Placement(bucket="b", key="k1", primaries=("n1",), stand_ins=("n2",)),),
-        probes=(Probe(name="leak test", passed=True, said="silent"),),
+        probes=(Probe(name="leak test", passed=True, description="silent"),),
         hints={"stored": 3},
     ),
     operations=(operation(0, returned_s=9.0), operation(1, returned_s=2.0)),
@@ -104,7 +104,7 @@ def saved(directory: Path) -> Path:
 
 
 def test_what_was_recorded_is_read_back(tmp_path: Path) -> None:
-    recording = load(saved(tmp_path / "run"))
+    recording = load_recording(saved(tmp_path / "run"))
     assert recording.run == read_run(tmp_path / "run") == RUN
     assert recording.trials == (TRIAL,)
 
@@ -116,11 +116,11 @@ def test_a_history_file_is_in_the_order_of_returns_and_read_in_that_of_indexes(
     first, second = (tmp_path / "refuse" / "history.jsonl").read_text().splitlines()
     assert '"index":1' in first
     assert '"index":0' in second
-    assert [op.index for op in load(tmp_path).trials[0].operations] == [0, 1]
+    assert [op.index for op in load_recording(tmp_path).trials[0].operations] == [0, 1]
 
 
 def test_nothing_shown_and_shown_nothing_stay_apart(tmp_path: Path) -> None:
-    first, second = load(saved(tmp_path)).trials[0].operations
+    first, second = load_recording(saved(tmp_path)).trials[0].operations
     assert first.shown == ()
     assert second.shown is None
 
@@ -136,7 +136,7 @@ def test_latency_counts_from_when_a_request_was_due() -> None:
 
 def test_a_missing_run_is_one_sentence(tmp_path: Path) -> None:
     with pytest.raises(RecordingError, match=r"cannot read .*run\.json: No such file"):
-        load(tmp_path)
+        load_recording(tmp_path)
 
 
 @pytest.mark.parametrize("written", range(4))
@@ -157,14 +157,14 @@ def test_a_trial_that_was_not_written_to_its_end_is_refused(
     with pytest.raises(RecordingError, match=r"cannot write .*: No space left"):
         save_trial(tmp_path, TRIAL)
     with pytest.raises(RecordingError):
-        load(tmp_path)
+        load_recording(tmp_path)
 
 
 def test_a_broken_line_is_named(tmp_path: Path) -> None:
     history = saved(tmp_path) / "refuse" / "history.jsonl"
     history.write_text(history.read_text() + "{broken\n")
     with pytest.raises(RecordingError, match=r"line 3 of .*history\.jsonl is broken"):
-        load(tmp_path)
+        load_recording(tmp_path)
 
 
 def test_a_run_of_another_format_is_refused(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from typing import cast
 
 import pytest
 
-from chaos.checkers.recordings.recording import Placement, Probe, Trial, load, read_run
+from chaos.checkers.recordings.recording import Placement, Probe, Trial, load_recording, read_run
 from chaos.clusters.host import waiting
 from chaos.clusters.proxies.toxiproxy.api import Api
 from chaos.errors import ClusterError, RecordingError
@@ -114,7 +114,7 @@ class Script(Baseline):
         self._do()
 
 
-WORKS = Probe(name="refuse", passed=True, said="as expected")
+WORKS = Probe(name="refuse", passed=True, description="as expected")
 
 
 def nothing() -> None:
@@ -193,7 +193,7 @@ def fail() -> None:
 
 async def test_what_a_script_cannot_do_with_tools_that_do_not_work_is_recorded() -> None:
     """Who reaches another past the mesh never takes it for down, and scripts wait for that."""
-    leaks = Probe(name="leak test", passed=False, said="n2 heard 7 requests")
+    leaks = Probe(name="leak test", passed=False, description="n2 heard 7 requests")
     said = await _performed(Script(fail), Cluster().stage(), (WORKS, leaks))
     assert said == "the cluster does not take it"
 
@@ -265,7 +265,7 @@ async def test_a_run_that_is_interrupted_says_what_it_was_and_cannot_be_judged(
         await real_run.run(order, cast("Api", None), "2.12.0", Silent(), spoiled=lambda trial: "")
     assert read_run(tmp_path).command == order.command
     with pytest.raises(RecordingError, match="cannot read"):
-        load(tmp_path)
+        load_recording(tmp_path)
 
 
 class Silent:

@@ -55,7 +55,7 @@ async def test_silence_passes() -> None:
     cluster = Cluster()
     probe = await looked_at([], cluster)
     assert probe.passed
-    assert probe.said == (
+    assert probe.description == (
         "with all links cut, no node heard another for 3 heartbeats, and no client reached a node"
     )
     pairs = " ".join(f"{a}>{b}" for a in NAMES for b in NAMES if a != b)
@@ -68,8 +68,8 @@ async def test_who_hears_another_is_named() -> None:
 
     probe = await looked_at(repeat(leak))
     assert not probe.passed
-    assert "n2 heard 4 requests: some link leads past the mesh" in probe.said
-    assert "n1" not in probe.said
+    assert "n2 heard 4 requests: some link leads past the mesh" in probe.description
+    assert "n1" not in probe.description
 
 
 async def test_what_was_under_way_when_the_links_were_cut_is_no_leak() -> None:
@@ -91,7 +91,7 @@ async def test_of_a_node_that_does_not_answer_nothing_is_known(looks: int) -> No
         fall_silent(cluster.observer)
     probe = await looked_at(repeat(fall_silent), cluster)
     assert not probe.passed
-    assert probe.said == "a node did not answer while all links were cut"
+    assert probe.description == "a node did not answer while all links were cut"
 
 
 async def test_a_node_that_answers_late_is_looked_at_again() -> None:
@@ -115,7 +115,7 @@ async def test_a_client_that_reaches_a_node_is_named() -> None:
         )
         probe = await looked_at([], cluster)
     assert not probe.passed
-    assert probe.said == "with all links cut, c1>n2 led on: some link leads past the mesh"
+    assert probe.description == "with all links cut, c1>n2 led on: some link leads past the mesh"
     assert "c1>n1 c1>n2" in cluster.done[0]
 
 

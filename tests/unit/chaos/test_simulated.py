@@ -15,9 +15,9 @@ from chaos.checkers.rules import primaries
 from chaos.cli import main
 from chaos.experiments.catalogue.halves import SIDES, plan_half_split
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.availability import as_the_ring_says
+from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.runner import simulated_run
-from chaos.experiments.runner.judging import judge
+from chaos.experiments.runner.judging import judge_run
 from chaos.experiments.runner.real_run import RunRequest
 from chaos.experiments.trial.deployments.deployment import Wiring
 from chaos.experiments.trial.plan import TrialPlan, crew, in_each
@@ -46,7 +46,7 @@ def simulated(plan, directory, *expectations):
     )
     simulated_run.require_simulable(order)
     recording = simulated_run.run(order, Silent())
-    rules = judge(order.experiment, recording).findings.rules
+    rules = judge_run(order.experiment, recording).findings.rules
     return recording.trials[0], {r.rule: r for r in rules if r.verdict is not Verdict.PASS}
 
 
@@ -58,7 +58,7 @@ def split(*modes):
 @pytest.mark.slow
 def test_flows_of_one_seed_get_the_same_requests_and_fare_as_predicted(tmp_path):
     modes = STRICT, ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW), PRIMARY_QUORUM
-    trial, broken = simulated(split(*modes), tmp_path, as_the_ring_says)
+    trial, broken = simulated(split(*modes), tmp_path, check_predicted_availability)
     assert not broken
     homes = {(one.bucket, one.key): one.primaries for one in trial.head.placements}
     first, *others = (

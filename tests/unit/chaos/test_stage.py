@@ -108,7 +108,7 @@ async def test_a_wipe_is_over_as_soon_as_it_is_done(cluster: Cluster) -> None:
     wipe = stage.faults[1]
     assert wipe == RecordedFault(
         kind="wipe",
-        said="n1 lost its disk",
+        description="n1 lost its disk",
         targets=("n1",),
         began=wipe.began,
         ended=wipe.began,

@@ -6,7 +6,13 @@ import msgspec
 import pytest
 
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial, TrialEvent
-from chaos.checkers.recordings.windows import Window, broken, noticed, quiet, unnoticed
+from chaos.checkers.recordings.windows import (
+    Window,
+    detected_window,
+    fault_free_window,
+    fault_window,
+    undetected_window,
+)
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 
 
@@ -17,7 +23,7 @@ def trial(*faults: RecordedFault, marked: Sequence[TrialEvent] = ()) -> Trial:
 def edged(began: tuple[float, float], ended: tuple[float, float] | None) -> RecordedFault:
     return RecordedFault(
         kind="cut",
-        said="cut",
+        description="cut",
         targets=("n1->n2",),
         began=TimeBounds(from_s=began[0], until_s=began[1]),
         ended=None if ended is None else TimeBounds(from_s=ended[0], until_s=ended[1]),
@@ -26,39 +32,43 @@ def edged(began: tuple[float, float], ended: tuple[float, float] | None) -> Reco
 
 def test_a_trial_without_faults_is_quiet_throughout() -> None:
     calm = trial()
-    assert quiet(calm) == Window(0.0, 30.0)
-    assert (broken(calm), noticed(calm), unnoticed(calm)) == (None, None, None)
+    assert fault_free_window(calm) == Window(0.0, 30.0)
+    assert (fault_window(calm), detected_window(calm), undetected_window(calm)) == (
+        None,
+        None,
+        None,
+    )
 
 
 def test_it_is_broken_while_the_fault_was_wholly_there() -> None:
-    assert broken(trial(edged((4.0, 4.2), (9.0, 9.3)))) == Window(4.2, 9.0)
+    assert fault_window(trial(edged((4.0, 4.2), (9.0, 9.3)))) == Window(4.2, 9.0)
 
 
 def test_it_is_quiet_until_the_lab_begins_to_make_the_fault() -> None:
-    assert quiet(trial(edged((4.0, 4.2), (9.0, 9.3)))) == Window(0.0, 4.0)
+    assert fault_free_window(trial(edged((4.0, 4.2), (9.0, 9.3)))) == Window(0.0, 4.0)
 
 
 def test_several_faults_break_it_from_the_first_to_the_last() -> None:
     overlapping = trial(fault("cut", 4, 9), fault("kill", 6, 12), fault("pause", 7, 8))
-    assert broken(overlapping) == Window(4, 12)
+    assert fault_window(overlapping) == Window(4, 12)
 
 
 @pytest.mark.parametrize("others", [(), (fault("kill", 6, 8),)])
 def test_a_fault_that_was_not_taken_back_lasts_to_the_end(
     others: tuple[RecordedFault, ...],
 ) -> None:
-    assert broken(trial(fault("cut", 4, None), *others)) == Window(4, 30.0)
+    assert fault_window(trial(fault("cut", 4, None), *others)) == Window(4, 30.0)
 
 
 def test_the_fault_is_known_from_the_mark_on() -> None:
     known = trial(fault("cut", 4, 9), marked=marks(broken=4.0, settled=5.5, healed=9.0))
-    assert noticed(known) == Window(5.5, 9)
-    assert unnoticed(known) == Window(4, 5.5)
+    assert detected_window(known) == Window(5.5, 9)
+    assert undetected_window(known) == Window(4, 5.5)
 
 
 def test_where_nobody_waited_until_it_was_known_there_is_no_such_part() -> None:
     unknown = trial(fault("cut", 4, 9), marked=marks(broken=4.0, healed=9.0))
-    assert (noticed(unknown), unnoticed(unknown)) == (None, None)
+    assert (detected_window(unknown), undetected_window(unknown)) == (None, None)
 
 
 def test_operations_belong_to_the_window_in_which_they_were_sent() -> None:
@@ -67,4 +77,4 @@ def test_operations_belong_to_the_window_in_which_they_were_sent() -> None:
         told.write("x", at=(at_s, 20.0))
     late = [msgspec.structs.replace(op, intended_s=1.0) for op in told.operations]
     told.operations = late
-    assert [op.invoked_s for op in Window(4.0, 9.0).of(told.trial())] == [4.0, 8.99]
+    assert [op.invoked_s for op in Window(4.0, 9.0).select(told.trial())] == [4.0, 8.99]

@@ -16,8 +16,8 @@ from chaos.errors import MeshError
 from chaos.experiments.trial.last_reads import read_all
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
 from chaos.faults.links import Link
-from chaos.workloads.clients.lab_client import History
-from chaos.workloads.clients.redis import Servers
+from chaos.workloads.clients.lab_client import RequestLog
+from chaos.workloads.clients.redis import RedisServers
 from dynamo.core.ids import Address
 from dynamo.credentials import NO_LOGIN
 
@@ -71,7 +71,7 @@ class Deployment(ABC):
         """The address that a client dials to reach a server."""
 
     @abstractmethod
-    def redis_servers(self, client: ClientPlan) -> Servers:
+    def redis_servers(self, client: ClientPlan) -> RedisServers:
         """What a client must know to use the Redis protocol."""
 
     async def has_converged(self, nodes: Sequence[str]) -> bool:
@@ -82,7 +82,7 @@ class Deployment(ABC):
         self,
         places: Mapping[ObjectKey, ConsistencyMode],
         nodes: Sequence[str],
-        history: History,
+        history: RequestLog,
         timeout_s: float,
     ) -> tuple[Operation, ...]:
         """Read each object in its mode, past the faults of links. Returns failed attempts too."""

@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from chaos.checkers.recordings.modes import BUCKET_TYPES, Conflicts, N
-from chaos.checkers.recordings.recording import in_region, region_of
+from chaos.checkers.recordings.recording import name_in_region, region_of
 from chaos.clusters.host.ports import HOST, free_base_port, free_ports
 from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.mesh import NodePorts, Route
@@ -20,7 +20,7 @@ from chaos.errors import SettingError
 from chaos.experiments.trial.deployments.deployment import ProxiedDeployment
 from chaos.experiments.trial.plan import PARTITIONS, ClientPlan, TrialPlan
 from chaos.faults.links import Link
-from chaos.workloads.clients.redis import MASTER_NAME, Servers
+from chaos.workloads.clients.redis import MASTER_NAME, RedisServers
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import ConfigError, StartupError
@@ -75,7 +75,9 @@ class DynamoNodes(ProxiedDeployment):
             if plan.newcomers:
                 await local.add(plan.newcomers, partial(dataclasses.replace, join="ask"))
             self._clusters[region], self.login = local, local.credentials
-            self._processes |= {in_region(region, name): one for name, one in local.nodes.items()}
+            self._processes |= {
+                name_in_region(region, name): one for name, one in local.nodes.items()
+            }
         urls = {name: node.url for name, node in self._processes.items()}
         self.observer = await cleanup.enter_async_context(Observer(urls, self.login))
         self.nodes = tuple(urls)
@@ -92,7 +94,7 @@ class DynamoNodes(ProxiedDeployment):
         names = [node for node in plan.nodes if region_of(node) == region]
 
         def adjust(config: NodeConfig) -> NodeConfig:
-            name = in_region(region, config.node_id)
+            name = name_in_region(region, config.node_id)
             peers = {
                 NodeId(other.rpartition(".")[2]): self.address_of(Link(name, other))
                 for other in names
@@ -115,12 +117,12 @@ class DynamoNodes(ProxiedDeployment):
         ports = {"redis_port": self._redis_ports[node]} if self._redis_ports else {}
         return {**ports, **self._plan.own.get(node, {})}
 
-    def redis_servers(self, client: ClientPlan) -> Servers:
+    def redis_servers(self, client: ClientPlan) -> RedisServers:
         addresses = {node: Address(HOST, port) for node, port in self._redis_ports.items()}
         if self._plan.redis_only:
             addresses = {node: self.address_of(Link(client.name, node)) for node in addresses}
         announced = {port: node for node, port in self._redis_ports.items()}
-        return Servers(
+        return RedisServers(
             addresses=addresses, sentinels=client.nodes, announced=announced, login=self.login
         )
 

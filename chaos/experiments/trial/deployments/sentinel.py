@@ -25,9 +25,9 @@ from chaos.errors import ClusterError, SettingError
 from chaos.experiments.trial.deployments.deployment import ProxiedDeployment, Wiring
 from chaos.experiments.trial.plan import ClientPlan
 from chaos.faults.links import Link, all_links
-from chaos.workloads.clients.lab_client import History, LabClient, Target
-from chaos.workloads.clients.redis import MASTER_NAME, CommandError, RedisClient, Servers, Word
-from chaos.workloads.logins import command
+from chaos.workloads.clients.lab_client import LabClient, RequestLog, Target
+from chaos.workloads.clients.redis import MASTER_NAME, CommandError, RedisClient, RedisServers, Word
+from chaos.workloads.logins import send_to_master
 from dynamo.core.ids import Address, NodeId
 from dynamo.local.server_process import ServerProcess
 
@@ -55,7 +55,7 @@ def program() -> str:
 
 async def _ask(port: int, *words: Word) -> object:
     """A server's reply, past the proxies; None if it gives none."""
-    servers = Servers(addresses={"it": Address(HOST, port)})
+    servers = RedisServers(addresses={"it": Address(HOST, port)})
     async with aclosing(RedisClient(servers, _ASK_S_MAX)) as client:
         with suppress(CommandError):
             return await client.ask("it", 0, *words)
@@ -150,15 +150,15 @@ class RedisWithSentinel(ProxiedDeployment):
         known = f"slaves={len(SERVERS) - 1},sentinels={len(SENTINELS)}"
         return all([known in str(await _ask(self._own[s], "INFO", "sentinel")) for s in SENTINELS])
 
-    def redis_servers(self, client: ClientPlan) -> Servers:
+    def redis_servers(self, client: ClientPlan) -> RedisServers:
         return self._servers(
             {name: self.address_of(Link(client.name, name)) for name in self._own},
             int(str(self._plan.parameters.get("wait", 0))),
         )
 
-    def _servers(self, addresses: Mapping[str, Address], replicas_min: int = 0) -> Servers:
+    def _servers(self, addresses: Mapping[str, Address], replicas_min: int = 0) -> RedisServers:
         announced = {port: name for name, port in self._announced.items()}
-        return Servers(
+        return RedisServers(
             addresses=addresses, sentinels=SENTINELS, announced=announced, replicas_min=replicas_min
         )
 
@@ -171,11 +171,13 @@ class RedisWithSentinel(ProxiedDeployment):
         self,
         places: Mapping[ObjectKey, ConsistencyMode],
         nodes: Sequence[str],
-        history: History,
+        history: RequestLog,
         timeout_s: float,
     ) -> tuple[Operation, ...]:
         servers = self._servers({name: Address(HOST, port) for name, port in self._own.items()})
         async with LabClient("reader", "roaming", {}, history, timeout_s, redis=servers) as client:
             for (_, bucket, key), mode in places.items():
-                await command(client, Action.GET, Target(mode, "last reads", bucket, key, ""))
+                await send_to_master(
+                    client, Action.GET, Target(mode, "last reads", bucket, key, "")
+                )
         return history.operations()

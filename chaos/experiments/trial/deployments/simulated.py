@@ -25,7 +25,7 @@ from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.patched_stdlib import replaced
 from chaos.simulation.process import Process, process_in
 from chaos.simulation.world import Options, World
-from chaos.workloads.clients.redis import Servers
+from chaos.workloads.clients.redis import RedisServers
 from dynamo.core.ids import Address, NodeId
 from dynamo.process.logs import JsonFormatter
 
@@ -104,12 +104,12 @@ class SimulatedNodes(Deployment):
     def address_of(self, link: Link) -> Address:
         return Address(link.target, self._client_ports[link.source])
 
-    def redis_servers(self, client: ClientPlan) -> Servers:
+    def redis_servers(self, client: ClientPlan) -> RedisServers:
         addresses = {node: Address(node, port) for node, port in self._redis_ports.items()}
         if self._plan.redis_only:
             addresses = {node: self.address_of(Link(client.name, node)) for node in addresses}
         announced = {port: node for node, port in self._redis_ports.items()}
-        return Servers(addresses=addresses, sentinels=client.nodes, announced=announced)
+        return RedisServers(addresses=addresses, sentinels=client.nodes, announced=announced)
 
 
 class _Observer(Observer):

@@ -208,7 +208,7 @@ def fault(kind: str, from_s: float, until_s: float | None, *targets: str) -> Rec
     """A fault with sharp edges."""
     return RecordedFault(
         kind=kind,
-        said=f"{kind} of {' '.join(targets)}",
+        description=f"{kind} of {' '.join(targets)}",
         targets=targets,
         began=TimeBounds(from_s=from_s, until_s=from_s),
         ended=None if until_s is None else TimeBounds(from_s=until_s, until_s=until_s),
@@ -216,7 +216,7 @@ def fault(kind: str, from_s: float, until_s: float | None, *targets: str) -> Rec
 
 
 def probe(name: str, *, passed: bool = True) -> Probe:
-    return Probe(name=name, passed=passed, said=f"{name} was looked at")
+    return Probe(name=name, passed=passed, description=f"{name} was looked at")
 
 
 def marks(**at_s: float) -> tuple[TrialEvent, ...]:

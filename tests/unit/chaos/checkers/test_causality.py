@@ -28,8 +28,8 @@ def test_a_write_is_above_what_its_context_showed_and_above_what_that_replaced()
     z = told.write("z", after=told.read(y))
     order = _order(told)
     assert order.certain_ancestors(z.index) == order.possible_ancestors(z.index) == _are(x, y)
-    assert order.certainly_below(_are(x, y, z, unseen)) == _are(x, y)
-    assert order.certainly_gone() == _are(x)
+    assert order.certainly_before(_are(x, y, z, unseen)) == _are(x, y)
+    assert order.certainly_replaced() == _are(x)
 
 
 def test_a_context_covers_no_more_than_was_shown() -> None:
@@ -63,7 +63,7 @@ def test_deleted_stands_for_the_only_delete_there_was() -> None:
     y = told.write("y", after=read)
     order = _order(told)
     assert order.certain_ancestors(y.index) == _are(x, delete)
-    assert order.certainly_gone() == _are(x)
+    assert order.certainly_replaced() == _are(x)
 
 
 def test_deleted_may_stand_for_any_delete_and_certainly_for_what_all_of_them_replaced() -> None:

@@ -6,10 +6,10 @@ from random import Random
 from msgspec.structs import replace
 
 from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.commands import INCREMENTS, STRIDE, Verb
+from chaos.checkers.recordings.commands import INCREMENTS, STRIDE, RedisCommand
 from chaos.checkers.recordings.recording import Action, Outcome
 from chaos.checkers.rules import commands
-from chaos.checkers.rules.standard import standard
+from chaos.checkers.rules.standard import check_standard_rules
 from chaos.workloads.redis_clients import LINEARIZABLE
 from tests.unit.chaos.checkers.histories import Told
 
@@ -19,8 +19,12 @@ def applied(one, held):
     if one.note in INCREMENTS:
         return (str(held + 1),), held + 1
     written = int(one.written)
-    after = {Verb.GET: held, Verb.GETDEL: 0, Verb.SET_NX: held or written}.get(one.note, written)
-    return None if one.note == Verb.SET else (str(held),) if held else (), after
+    after = {
+        RedisCommand.GET: held,
+        RedisCommand.GETDEL: 0,
+        RedisCommand.SET_NX: held or written,
+    }.get(one.note, written)
+    return None if one.note == RedisCommand.SET else (str(held),) if held else (), after
 
 
 def has_order(left, held=0):
@@ -34,12 +38,12 @@ def has_order(left, held=0):
     )
 
 
-def drawn(rng, length, *, forgets=0.0, verbs=tuple(Verb), unknown=0.35, slow_s=2):
+def drawn(rng, length, *, forgets=0.0, verbs=tuple(RedisCommand), unknown=0.35, slow_s=2):
     """The history of a server that forgets this share of the acknowledged commands."""
     told, held = Told(mode=LINEARIZABLE, head={"modes": (LINEARIZABLE,)}), 0
     for now_s in range(1, length + 1):
         verb = rng.choice(verbs)
-        action = Action.GET if verb is Verb.GET else Action.PUT
+        action = Action.GET if verb is RedisCommand.GET else Action.PUT
         one = told.add(action, at=(now_s - slow_s * rng.random(), now_s + slow_s * rng.random()))
         one = replace(one, note=verb.value, written=str(now_s * STRIDE))
         shown, after = applied(one, held)
@@ -56,22 +60,27 @@ def test_it_agrees_with_trying_every_order():
     for seed in range(2000):
         history = drawn(Random(seed), 8, forgets=0.4).operations
         verdicts[expected := has_order(history)] += 1
-        assert (commands.search(history) is None) is expected, seed
+        assert (commands.search_order(history) is None) is expected, seed
     assert min(verdicts[True], verdicts[False]) > 400
 
 
 def test_hundreds_of_unknown_outcomes_do_not_exhaust_it():
-    assert commands.search(drawn(Random(1), 600).operations) is None
+    assert commands.search_order(drawn(Random(1), 600).operations) is None
 
 
 def test_commands_that_pile_up_do_not_exhaust_it():
-    assert commands.search(drawn(Random(1), 600, verbs=[Verb.TAKE], slow_s=60).operations) is None
-    assert commands.search(drawn(Random(1), 300, slow_s=10).operations) is None
+    assert (
+        commands.search_order(
+            drawn(Random(1), 600, verbs=[RedisCommand.TAKE], slow_s=60).operations
+        )
+        is None
+    )
+    assert commands.search_order(drawn(Random(1), 300, slow_s=10).operations) is None
 
 
 def test_an_increment_that_is_missing_in_the_end_breaks_the_rule():
-    trial = drawn(Random(1), 5, verbs=[Verb.INCR], unknown=0).trial()
+    trial = drawn(Random(1), 5, verbs=[RedisCommand.INCR], unknown=0).trial()
     read = replace(trial.operations[0], action=Action.GET, note="", invoked_s=9, returned_s=10)
     for last, verdict in ("5", Verdict.PASS), ("4", Verdict.FAIL), ("x", Verdict.FAIL):
-        rules = standard(replace(trial, last_reads=(replace(read, shown=(last,)),)))
+        rules = check_standard_rules(replace(trial, last_reads=(replace(read, shown=(last,)),)))
         assert {one.rule: one.verdict for one in rules}[commands.RULE.name] is verdict

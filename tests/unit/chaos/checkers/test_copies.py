@@ -4,14 +4,14 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Copies
+from chaos.checkers.recordings.recording import CopyCount
 from chaos.checkers.rules.copies import KEPT_IN_MOVE, ON_W_NODES
-from chaos.checkers.rules.standard import standard
+from chaos.checkers.rules.standard import check_standard_rules
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 
 
 def count(at_s, *holders, **others):
-    return Copies(bucket="b", key="k", from_s=at_s, until_s=at_s, holders=holders, **others)
+    return CopyCount(bucket="b", key="k", from_s=at_s, until_s=at_s, holders=holders, **others)
 
 
 def judged(rule, *counts, faults=()):
@@ -19,7 +19,9 @@ def judged(rule, *counts, faults=()):
     told = Told(head={"faults": faults, "marks": marks(ordered=5.0)})
     told.ends(told.write("x"))
     return next(
-        one for one in standard(replace(told.trial(), copies=counts)) if one.rule == rule.name
+        one
+        for one in check_standard_rules(replace(told.trial(), copies=counts))
+        if one.rule == rule.name
     )
 
 

@@ -7,7 +7,7 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome
 from chaos.checkers.rules import datatypes
-from chaos.checkers.rules.standard import standard
+from chaos.checkers.rules.standard import check_standard_rules
 from tests.unit.chaos.experiments.recordings import Cut
 
 OUTCOMES = {"acknowledged": Outcome.OK, "unknown": Outcome.INFO, "failed": Outcome.FAIL}
@@ -36,4 +36,6 @@ def test_the_end_has_what_was_acknowledged_and_nothing_that_failed(datatype, sho
     ]
     read = replace(cut.operations[0], action=Action.GET, written=None, shown=shown)
     trial = replace(cut.trial(), last_reads=() if shown is None else (read,))
-    assert {one.rule: one.verdict for one in standard(trial)}[datatypes.RULE.name] is verdict
+    assert {one.rule: one.verdict for one in check_standard_rules(trial)}[
+        datatypes.RULE.name
+    ] is verdict

@@ -3,7 +3,7 @@
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Sample, Trial
 from chaos.checkers.rules import health
-from chaos.checkers.support.processes import lives
+from chaos.checkers.support.processes import samples_by_process
 from tests.unit.chaos.checkers.histories import NODES, Told, sample
 
 
@@ -40,6 +40,6 @@ def test_looks_that_did_not_count_failed_jobs_prove_nothing() -> None:
 
 def test_another_process_is_another_life() -> None:
     looks = [sample(at_s, os_pid=pid) for at_s, pid in ((1.0, 7.0), (2.0, 7.0), (3.0, 8.0))]
-    found = [(life.node, life.at_s[0], life.at_s[-1]) for life in lives(looks)]
+    found = [(life.node, life.at_s[0], life.at_s[-1]) for life in samples_by_process(looks)]
     assert found[: len(NODES)] == [(node, 1.0, 2.0) for node in NODES]
     assert found[len(NODES) :] == [(node, 3.0, 3.0) for node in NODES]

@@ -31,6 +31,6 @@ def test_each_pop_without_an_answer_excuses_one_lost_job(pops, lost, run_twice, 
         ended = {"outcome": pop} if pop in (INFO, FAIL) else {"shown": tuple(pop)}
         sent.append(replace(told.add(Action.DELETE), **ended))
     told.operations = [replace(one, workload=jobs.QUEUE) for one in sent]
-    counts = jobs.count(told.trial())
+    counts = jobs.count_jobs(told.trial())
     assert (counts.pushed, counts.lost, counts.run_twice) == (2, lost, run_twice)
     assert jobs.check(told.trial(), counts, is_promised=True).verdict is verdict

@@ -2,7 +2,7 @@
 
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import last_write_wins
-from chaos.checkers.rules.last_write_wins import lost_updates
+from chaos.checkers.rules.last_write_wins import find_lost_updates
 from tests.unit.chaos.checkers.histories import FAIL, INFO, LWW, SIBLINGS, Told, kinds, stamped
 
 
@@ -14,11 +14,11 @@ def test_concurrent_writes_that_the_winner_did_not_know_are_counted_and_no_failu
     told = Told(mode=LWW)
     x, y = told.write("x"), told.write("y", by="c2")
     told.ends(stamped(y, 20))
-    outcome, updates = _check(told), lost_updates(told.trial())
+    outcome, updates = _check(told), find_lost_updates(told.trial())
     assert outcome.verdict is Verdict.PASS
     assert outcome.numbers == {"acknowledged_writes": 2, "overwritten_unseen_as_allowed": 1}
-    assert (updates.acked, updates.lost, updates.share) == (2, 1, 50.0)
-    assert updates.by_place == {("b", "k"): (x.index,)}
+    assert (updates.acked, updates.lost, updates.lost_percent) == (2, 1, 50.0)
+    assert updates.lost_by_key == {("b", "k"): (x.index,)}
     assert updates.by_mode == {LWW.name: (2, 1)}
 
 
@@ -27,7 +27,7 @@ def test_what_the_winner_knew_is_not_lost_and_what_is_unknown_does_not_count() -
     x = told.write("x")
     told.write("never", outcome=INFO)
     told.ends(stamped(told.write("y", after=told.read(x), outcome=INFO), 20))
-    updates = lost_updates(told.trial())
+    updates = find_lost_updates(told.trial())
     assert (updates.acked, updates.lost) == (1, 0)
 
 
@@ -36,7 +36,7 @@ def test_of_several_values_that_replicas_keep_the_latest_is_what_is_left() -> No
     x, y = told.write("x"), told.write("y", by="c2")
     told.ends(stamped(x, 10), stamped(y, 20))
     assert _check(told).verdict is Verdict.PASS
-    assert lost_updates(told.trial()).by_place == {("b", "k"): (x.index,)}
+    assert find_lost_updates(told.trial()).lost_by_key == {("b", "k"): (x.index,)}
 
 
 def test_a_delete_that_wins_loses_what_it_did_not_know_and_one_that_loses_is_lost() -> None:
@@ -45,9 +45,9 @@ def test_a_delete_that_wins_loses_what_it_did_not_know_and_one_that_loses_is_los
     delete = told.delete(after=told.read(x))
     y = told.write("y", by="c2")
     told.ends()
-    assert lost_updates(told.trial()).by_place == {("b", "k"): (y.index,)}
+    assert find_lost_updates(told.trial()).lost_by_key == {("b", "k"): (y.index,)}
     told.ends(stamped(y, 30))
-    assert lost_updates(told.trial()).by_place == {("b", "k"): (x.index, delete.index)}
+    assert find_lost_updates(told.trial()).lost_by_key == {("b", "k"): (x.index, delete.index)}
 
 
 def test_a_reader_is_shown_one_value() -> None:
@@ -89,7 +89,7 @@ def test_an_object_that_was_not_dumped_is_invalid_and_not_counted() -> None:
     trial = told.trial()
     bare = type(trial)(head=trial.head, operations=trial.operations)
     assert last_write_wins.check(bare).verdict is Verdict.INVALID
-    assert lost_updates(bare).acked == 0
+    assert find_lost_updates(bare).acked == 0
 
 
 def test_objects_with_siblings_are_not_its_business() -> None:

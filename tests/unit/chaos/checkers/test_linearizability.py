@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from chaos.checkers.linearizability.history_check import (
     Linearizable,
     NotLinearizable,
-    Unknown,
+    SearchGivenUp,
     check,
-    check_each,
+    check_each_key,
 )
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.checkers.recordings.values import TaggedValue
@@ -100,7 +100,7 @@ def test_objects_are_checked_each_by_itself() -> None:
     story.get("x", from_s=2, until_s=3, key="good")
     story.put("y", 0, 1, key="bad")
     story.get(from_s=2, until_s=3, key="bad")
-    results = check_each(story.operations)
+    results = check_each_key(story.operations)
     assert isinstance(results["b", "good"], Linearizable)
     assert isinstance(results["b", "bad"], NotLinearizable)
 
@@ -116,7 +116,7 @@ def test_a_read_that_shows_what_was_replaced_is_told_step_by_step() -> None:
     story.get(old, from_s=0.4, until_s=0.5)
     result = _refuted(story)
     assert result.operations == (0, 1, 2)
-    assert len(result.longest) == 2
+    assert len(result.longest_order) == 2
     assert result.description == (
         "c1 had written c1#1 by 0.100 s."
         " c1 began to write c1#2 at 0.200 s and had it acknowledged by 0.300 s."
@@ -213,7 +213,7 @@ def test_the_proof_is_small_however_long_the_history() -> None:
 def test_a_search_without_steps_left_says_that_it_does_not_know() -> None:
     story = ByHand()
     _honest(story, 100, random.Random(1))
-    assert check(story.operations, steps_max=50) == Unknown(steps=50)
+    assert check(story.operations, steps_max=50) == SearchGivenUp(steps=50)
 
 
 # ---- at length
@@ -312,7 +312,7 @@ def test_a_proof_proves_by_itself_and_nothing_in_it_can_be_spared(
         return
     proof = [operations[index] for index in result.operations]
     assert not _has_an_order(proof)
-    assert len(result.longest) < len(proof)
+    assert len(result.longest_order) < len(proof)
     assert result.description
     for operation in proof:
         if not operation.is_write:

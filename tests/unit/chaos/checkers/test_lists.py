@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from chaos.checkers.recordings.recording import KeyList
 from chaos.checkers.rules.lists import RULE
-from chaos.checkers.rules.standard import standard
+from chaos.checkers.rules.standard import check_standard_rules
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, Told, fault
 
 BEFORE, MEANWHILE, AFTER = (4.0, 4.1), (4.9, 5.5), (7.0, 7.1)
@@ -15,7 +15,9 @@ def wrong_keys(told, *keys):
     """Of a list from 5 to 6 s."""
     listed = KeyList(node="n2", bucket="b", invoked_s=5.0, returned_s=6.0, keys=keys)
     [outcome] = (
-        one for one in standard(replace(told.trial(), lists=(listed,))) if one.rule == RULE.name
+        one
+        for one in check_standard_rules(replace(told.trial(), lists=(listed,)))
+        if one.rule == RULE.name
     )
     return [breach.place[1] for breach in outcome.breaches]
 

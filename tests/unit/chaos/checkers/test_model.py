@@ -15,7 +15,7 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.recordings.values import TaggedValue
 from chaos.checkers.rules import lost_writes, resurrection, sibling_sets
-from chaos.checkers.rules.standard import standard
+from chaos.checkers.rules.standard import check_standard_rules
 from tests.search import sized
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, How, Told
 
@@ -183,7 +183,7 @@ _FAULTY = _steps(
 @given(st.lists(_PERFECT, max_size=25))
 def test_a_perfect_store_passes_every_rule(steps: list[Step]) -> None:
     trial = Store().run(steps)
-    outcomes = standard(trial) if trial.operations else ()
+    outcomes = check_standard_rules(trial) if trial.operations else ()
     assert [outcome for outcome in outcomes if outcome.verdict is not Verdict.PASS] == []
 
 

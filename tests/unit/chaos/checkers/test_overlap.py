@@ -7,7 +7,7 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Sample
 from chaos.checkers.rules import quorum_intersection
-from chaos.checkers.rules.standard import standard
+from chaos.checkers.rules.standard import check_standard_rules
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault
 
 
@@ -22,7 +22,11 @@ def stale(mode=SIBLINGS, **head):
 
 @pytest.mark.parametrize("mode", [SIBLINGS, LWW])
 def test_a_stale_read_breaks_safety_in_every_run(mode):
-    [outcome] = [one for one in standard(stale(mode)) if one.rule == quorum_intersection.RULE.name]
+    [outcome] = [
+        one
+        for one in check_standard_rules(stale(mode))
+        if one.rule == quorum_intersection.RULE.name
+    ]
     assert outcome.verdict is Verdict.FAIL
     assert outcome.is_safety
     assert outcome.evidence == (1, 2)
@@ -37,7 +41,9 @@ def test_a_stale_read_breaks_safety_in_every_run(mode):
     ],
 )
 def test_quorums_that_need_not_overlap_promise_nothing(mode):
-    assert quorum_intersection.RULE.name not in {one.rule for one in standard(stale(mode))}
+    assert quorum_intersection.RULE.name not in {
+        one.rule for one in check_standard_rules(stale(mode))
+    }
 
 
 def test_who_read_before_the_write_was_acknowledged_missed_nothing():

@@ -6,7 +6,7 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules import primaries
-from chaos.checkers.rules.standard import standard
+from chaos.checkers.rules.standard import check_standard_rules
 from tests.unit.chaos.experiments.recordings import Cut
 
 MODE = ConsistencyMode(r=2, w=2, sloppy=True, pr=2, pw=2)
@@ -38,7 +38,9 @@ def test_only_the_side_with_two_primaries_may_answer_in_a_split(
 def test_the_rule_is_checked_where_a_mode_asks_for_primaries(mode, applies):
     made = Cut(mode=mode)
     made.asks("A", Action.GET, [15.0])
-    assert (primaries.RULE.name in {one.rule for one in standard(made.trial())}) is applies
+    assert (
+        primaries.RULE.name in {one.rule for one in check_standard_rules(made.trial())}
+    ) is applies
 
 
 @pytest.mark.parametrize(("pr", "pw", "overlaps"), [(2, 2, True), (1, 2, False), (0, 3, False)])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.rules.reads import table
+from chaos.checkers.rules.reads import tabulate_stale_reads
 from tests.unit.chaos.checkers.histories import Told
 
 
@@ -13,7 +13,7 @@ def test_a_read_that_misses_two_writes_of_its_own_client_is_told_with_its_depth(
     told.write("new", by="c1", at=(2.0, 2.1), after=mid)
     told.read(old, by="c1", at=(3.1, 3.2))
     told.read(old, by="c2", at=(3.3, 3.4))
-    found = table([told.trial()])
+    found = tabulate_stale_reads([told.trial()])
     assert found is not None
     [row] = found.records
     assert [*row.values()][2:] == pytest.approx([2, 100, 2, 2, 2.0, 2.2, 50, 0])
@@ -23,7 +23,7 @@ def test_a_read_that_lacks_an_acknowledged_sibling_is_stale_here_as_in_the_rules
     told = Told()
     told.write("one", by="c1", at=(0.1, 0.2))
     told.read(told.write("other", by="c2", at=(1.0, 1.1)), by="c3", at=(2.0, 2.1))
-    [row] = table([told.trial()]).records
+    [row] = tabulate_stale_reads([told.trial()]).records
     assert (row["reads"], row["stale_percent"]) == (1, 100)
 
 
@@ -31,7 +31,7 @@ def test_fresh_reads_have_no_depth() -> None:
     told = Told()
     only = told.write("only", by="c1", at=(0.1, 0.2))
     told.read(only, by="c1", at=(1.0, 1.1))
-    found = table([told.trial()])
+    found = tabulate_stale_reads([told.trial()])
     assert found is not None
     assert [*found.records[0].values()][3:] == [0, None, None, None, None, 0, 0]
 
@@ -39,4 +39,4 @@ def test_fresh_reads_have_no_depth() -> None:
 def test_without_reads_there_is_nothing_to_tell() -> None:
     told = Told()
     told.write("only", by="c1", at=(0.1, 0.2))
-    assert table([told.trial()]) is None
+    assert tabulate_stale_reads([told.trial()]) is None

@@ -7,7 +7,7 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome
 from chaos.checkers.rules import redis_clients
-from chaos.checkers.rules.standard import standard
+from chaos.checkers.rules.standard import check_standard_rules
 from tests.unit.chaos.experiments.recordings import Cut
 
 OK, INFO, FAIL = Outcome.OK, Outcome.INFO, Outcome.FAIL
@@ -38,7 +38,9 @@ def test_a_read_after_two_writes(workload, outcomes, shown, holds):
     ]
     read = replace(cut.operations[0], action=Action.GET, outcome=OK, written=None, shown=shown)
     trial = replace(cut.trial(), last_reads=(replace(read, invoked_s=9.0, returned_s=9.1),))
-    verdict = {one.rule: one.verdict for one in standard(trial)}[redis_clients.RULE.name]
+    verdict = {one.rule: one.verdict for one in check_standard_rules(trial)}[
+        redis_clients.RULE.name
+    ]
     assert verdict is (Verdict.PASS if holds else Verdict.FAIL)
 
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict, overall
+from chaos.checkers.outcomes import Verdict, worst_verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Sample
 from chaos.checkers.rules import (
@@ -17,19 +17,19 @@ from chaos.checkers.rules import (
     redis_clients,
     sessions,
 )
-from chaos.checkers.rules.standard import standard
+from chaos.checkers.rules.standard import check_standard_rules
 from tests.unit.chaos.checkers.histories import FAIL, LWW, SIBLINGS, Told, fault, sample, stamped
 
 
 def test_objects_with_siblings_and_such_where_the_last_write_wins_have_rules_of_their_own() -> None:
     told = Told()
     told.ends(told.write("x"))
-    names = [outcome.rule for outcome in standard(told.trial())]
+    names = [outcome.rule for outcome in check_standard_rules(told.trial())]
     assert lost_writes.RULE.name in names
     assert last_write_wins.RULE.name not in names
     told.mode = LWW
     told.ends(stamped(told.write("y", key="l"), 1), key="l")
-    names = [outcome.rule for outcome in standard(told.trial())]
+    names = [outcome.rule for outcome in check_standard_rules(told.trial())]
     assert lost_writes.RULE.name in names
     assert last_write_wins.RULE.name in names
     assert len(names) == len(set(names))
@@ -51,7 +51,7 @@ def test_in_a_mixed_trial_each_rule_judges_its_own_keys(kind, rule, shown):
     plain, *writes, read = told.operations
     told.operations = [plain, *(replace(one, bucket="other") for one in writes)]
     trial = replace(told.trial(), last_reads=(replace(read, bucket="other"),))
-    verdicts = {outcome.rule: outcome.verdict for outcome in standard(trial)}
+    verdicts = {outcome.rule: outcome.verdict for outcome in check_standard_rules(trial)}
     assert verdicts[integrity.RULE.name] is verdicts[lost_writes.RULE.name] is Verdict.PASS
     assert verdicts[rule] is verdicts[definite_failures.RULE.name]
     assert verdicts[rule] is (Verdict.PASS if shown == ("stored",) else Verdict.FAIL)
@@ -72,8 +72,8 @@ def test_a_token_holds_for_its_own_client_until_a_disk_is_lost(writer, lost_s, v
 def test_a_good_trial_passes_every_rule_and_says_its_name() -> None:
     told = Told()
     told.ends(told.write("x"))
-    outcomes = standard(told.trial())
-    assert overall(outcome.verdict for outcome in outcomes) is Verdict.PASS
+    outcomes = check_standard_rules(told.trial())
+    assert worst_verdict(outcome.verdict for outcome in outcomes) is Verdict.PASS
     assert all(outcome.trial == "t" and outcome.subject for outcome in outcomes)
 
 
@@ -90,7 +90,9 @@ _OTHERS = ("delivered", "superseded", "expired", "held")
 
 
 def _of(told: Told, rule: str) -> Verdict:
-    return next(outcome.verdict for outcome in standard(told.trial()) if outcome.rule == rule)
+    return next(
+        outcome.verdict for outcome in check_standard_rules(told.trial()) if outcome.rule == rule
+    )
 
 
 @pytest.mark.parametrize(

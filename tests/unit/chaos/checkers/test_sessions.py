@@ -4,7 +4,7 @@ import pytest
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Outcome
-from chaos.checkers.rules.sessions import Guarantee, sessions
+from chaos.checkers.rules.sessions import Guarantee, find_violations
 from tests.unit.chaos.checkers.by_hand import LWW, MODES, SIBLINGS, ByHand
 
 OWN, SEEN = Guarantee.READ_YOUR_WRITES, Guarantee.MONOTONIC_READS
@@ -14,7 +14,7 @@ both_kinds = pytest.mark.parametrize("mode", MODES, ids=lambda mode: str(mode.co
 def _found(story: ByHand) -> list[tuple[Guarantee, int, tuple[int, ...]]]:
     return [
         (violation.guarantee, violation.read, violation.missed)
-        for violation in sessions(story.operations, MODES).violations
+        for violation in find_violations(story.operations, MODES).violations
     ]
 
 
@@ -106,7 +106,7 @@ def test_violations_are_counted_per_mode() -> None:
     story.put("x", 0, 1, by="c1")
     story.get(from_s=2, until_s=3, by="c1")
     story.get("x", from_s=4, until_s=5, by="c1")
-    found = sessions(story.operations, MODES)
+    found = find_violations(story.operations, MODES)
     assert found.reads == {SIBLINGS.name: 2}
     assert found.percent(SIBLINGS.name, OWN) == 50
     assert found.percent(SIBLINGS.name, SEEN) == 0

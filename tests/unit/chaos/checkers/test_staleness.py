@@ -6,13 +6,13 @@ from hypothesis import strategies as st
 
 from chaos.checkers.recordings.recording import Outcome
 from chaos.checkers.rules.staleness import (
+    MedianAndMax,
     ReadCheck,
-    Spread,
-    by_mode_and_side,
-    read_checks,
-    spread,
-    staleness,
-    within,
+    check_reads,
+    median_and_max,
+    reads_in_window,
+    staleness_by_side,
+    sum_staleness,
 )
 from tests.unit.chaos.checkers.by_hand import LWW, MODES, SIBLINGS, ByHand
 
@@ -22,7 +22,7 @@ INFO = Outcome.INFO
 def _read_check(story: ByHand, read: int) -> ReadCheck:
     return next(
         read_check
-        for read_check in read_checks(story.operations, MODES)
+        for read_check in check_reads(story.operations, MODES)
         if read_check.operation == read
     )
 
@@ -164,7 +164,7 @@ def test_only_successful_reads_are_counted() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     story.get(from_s=2, until_s=3, outcome=Outcome.FAIL)
-    assert read_checks(story.operations, MODES) == ()
+    assert check_reads(story.operations, MODES) == ()
 
 
 def test_stale_reads_are_summed_up_by_mode_and_side_and_window() -> None:
@@ -173,28 +173,28 @@ def test_stale_reads_are_summed_up_by_mode_and_side_and_window() -> None:
     story.get("x", from_s=2, until_s=3, side="A")
     story.get(from_s=4, until_s=5, side="B")
     story.get("x", from_s=6, until_s=7, side="B")
-    seen = read_checks(story.operations, MODES)
-    sums = by_mode_and_side(seen)
+    seen = check_reads(story.operations, MODES)
+    sums = staleness_by_side(seen)
     assert list(sums) == [(SIBLINGS.name, "A"), (SIBLINGS.name, "B")]
     assert sums[SIBLINGS.name, "A"].percent == 0
     assert sums[SIBLINGS.name, "B"].percent == 50
-    assert sums[SIBLINGS.name, "B"].behind_s.most == 3
-    assert staleness(within(seen, 4, 6)).percent == 100
-    assert staleness(()).percent == 0
+    assert sums[SIBLINGS.name, "B"].behind_s.maximum == 3
+    assert sum_staleness(reads_in_window(seen, 4, 6)).percent == 100
+    assert sum_staleness(()).percent == 0
 
 
 @pytest.mark.parametrize(
     ("numbers", "expected"),
     [
-        ((), Spread(0, 0)),
-        ((7,), Spread(7, 7)),
-        (range(1, 101), Spread(50, 100)),
+        ((), MedianAndMax(0, 0)),
+        ((7,), MedianAndMax(7, 7)),
+        (range(1, 101), MedianAndMax(50, 100)),
     ],
 )
 def test_quantiles_are_numbers_that_were_measured(
-    numbers: tuple[float, ...], expected: Spread
+    numbers: tuple[float, ...], expected: MedianAndMax
 ) -> None:
-    assert spread(numbers) == expected
+    assert median_and_max(numbers) == expected
 
 
 # ---- against a store that cannot be stale
@@ -227,5 +227,5 @@ def test_reads_of_a_single_copy_are_never_stale(data: st.DataObject) -> None:
         if action == "put":
             held.add(f"v{now_s}")
     assert [
-        read_check for read_check in read_checks(story.operations, MODES) if read_check.missed
+        read_check for read_check in check_reads(story.operations, MODES) if read_check.missed
     ] == []

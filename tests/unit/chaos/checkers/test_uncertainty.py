@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from chaos.checkers.support.uncertainty import share_of
+from chaos.checkers.support.uncertainty import estimate_proportion
 
 ROUNDS = 300
 
@@ -18,26 +18,26 @@ def test_the_truth_is_inside_19_times_of_20(chances, keys):
     for _ in range(ROUNDS):
         drawn = rng.choices(chances, k=keys)
         asked = rng.choices(range(keys), k=4 * keys)
-        low, high = share_of((key, rng.random() < drawn[key]) for key in asked).interval
+        low, high = estimate_proportion((key, rng.random() < drawn[key]) for key in asked).interval
         inside += low <= 100 * sum(chances) / len(chances) <= high
     assert inside / ROUNDS >= 0.94
 
 
 def test_more_requests_for_the_same_keys_do_not_narrow_what_the_keys_decide():
     few, many = ([(key, key < 5) for key in range(10)] * times for times in (1, 100))
-    assert share_of(many).interval == pytest.approx(share_of(few).interval)
+    assert estimate_proportion(many).interval == pytest.approx(estimate_proportion(few).interval)
 
 
 def test_one_failure_does_not_lower_the_upper_bound():
     none, one = ([(n % 16, n < failures) for n in range(64)] for failures in (0, 1))
-    assert share_of(one).interval[1] >= share_of(none).interval[1]
+    assert estimate_proportion(one).interval[1] >= estimate_proportion(none).interval[1]
 
 
 def test_more_keys_narrow_it():
-    low, high = share_of((key, key % 2 == 0) for key in range(1000)).interval
+    low, high = estimate_proportion((key, key % 2 == 0) for key in range(1000)).interval
     assert 46 < low < 50 < high < 54
 
 
 @pytest.mark.parametrize("outcomes", [[], [("k", False)] * 100])
 def test_one_key_tells_nothing_of_the_others(outcomes):
-    assert share_of(outcomes) == (0, (0, 100))
+    assert estimate_proportion(outcomes) == (0, (0, 100))

@@ -305,14 +305,14 @@ def test_a_stamp_raised_where_the_last_write_wins_is_no_wrong_clock() -> None:
 
 def test_a_failed_probe_makes_a_trial_invalid() -> None:
     told = Told(head={"probes": (probe("stall"), probe("leak test", passed=False))})
-    outcome = fault_effects.probes_passed(told.trial())
+    outcome = fault_effects.check_probes(told.trial())
     assert outcome.verdict is Verdict.INVALID
     assert is_unknown_for(outcome, "leak test")
 
 
 def test_breaking_the_network_without_a_probe_makes_a_trial_invalid() -> None:
-    assert fault_effects.probes_passed(_hit("cut", *CUT).trial()).verdict is Verdict.INVALID
-    assert fault_effects.probes_passed(_hit("kill", "n1").trial()).verdict is Verdict.PASS
+    assert fault_effects.check_probes(_hit("cut", *CUT).trial()).verdict is Verdict.INVALID
+    assert fault_effects.check_probes(_hit("kill", "n1").trial()).verdict is Verdict.PASS
     told = Told(head={"probes": (probe("stall"),)})
-    outcome = fault_effects.probes_passed(told.trial())
+    outcome = fault_effects.check_probes(told.trial())
     assert (outcome.verdict, outcome.checked) == (Verdict.PASS, 1)

@@ -18,7 +18,7 @@ from chaos.checkers.recordings.recording import (
     Trial,
 )
 from chaos.checkers.recordings.values import TaggedValue
-from chaos.workloads.elements import payload
+from chaos.workloads.elements import encode_elements
 from tests.unit.chaos.checkers.histories import NODES, PRIMARIES, Told, fault, placed, text_of
 
 
@@ -71,7 +71,9 @@ class Sets:
     ) -> Operation:
         number = len(self.operations)
         text = str(
-            TaggedValue(key=of.key, client=by, number=number, payload=payload(items.split()))
+            TaggedValue(
+                key=of.key, client=by, number=number, payload=encode_elements(items.split())
+            )
         )
         return self._add(Action.PUT, of, by, at_s, written=text, after=after, outcome=outcome)
 

@@ -1,7 +1,7 @@
 """What became of additions."""
 
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.experiments.measurements.additions import left, sets_of
+from chaos.experiments.measurements.additions import final_values, set_outcomes
 from tests.unit.chaos.experiments.sets import Kept, Sets
 
 SIBLINGS = Kept(ConsistencyMode(r=2, w=2, sloppy=True))
@@ -17,13 +17,13 @@ def test_readers_are_shown_the_latest_of_what_homes_hold_or_all_siblings() -> No
     one, other = sets.write(LAST, "c1", 1, "1"), sets.write(LAST, "c2", 1, "2")
     sets.ends(LAST, one, other, stamped_ms=[5, 7])
     place = (LAST.bucket, LAST.key)
-    assert left(sets.trial(), place, Conflicts.LWW) == {other.written}
-    assert left(sets.trial(), place, Conflicts.SIBLINGS) == {one.written, other.written}
+    assert final_values(sets.trial(), place, Conflicts.LWW) == {other.written}
+    assert final_values(sets.trial(), place, Conflicts.SIBLINGS) == {one.written, other.written}
 
 
 def test_of_writes_of_the_same_millisecond_nobody_knows_which_is_shown() -> None:
     sets = told()
     one, other = sets.write(LAST, "c1", 1, "1"), sets.write(LAST, "c2", 1, "2")
     sets.ends(LAST, one, other, stamped_ms=[5, 5])
-    [found] = sets_of(sets.trial(), LAST.mode)
+    [found] = set_outcomes(sets.trial(), LAST.mode)
     assert not found.lost

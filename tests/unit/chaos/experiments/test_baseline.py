@@ -7,7 +7,7 @@ from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, Recording, Trial
 from chaos.experiments.catalogue.baseline import DIRECT, MESH, Baseline
-from chaos.experiments.runner.judging import AS_PREDICTED, judge
+from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
 from tests.unit.chaos.checkers.histories import Told, probe
 from tests.unit.chaos.experiments.findings import observed, rows
 from tests.unit.chaos.experiments.recordings import recording
@@ -37,14 +37,14 @@ def concluded(run: Recording) -> Findings:
 
 
 def test_a_healthy_cluster_answers_all() -> None:
-    judgement = judge(Baseline(), both())
+    judgement = judge_run(Baseline(), both())
     assert judgement.verdict is Verdict.PASS
     names = "answered_percent", "with_proxies_ms", "without_ms"
     assert observed(judgement.findings, *names) == [pytest.approx((100, 4, 2))]
 
 
 def test_a_request_in_a_hundred_without_an_answer_is_too_many() -> None:
-    judgement = judge(Baseline(), both(unanswered=2))
+    judgement = judge_run(Baseline(), both(unanswered=2))
     assert judgement.verdict is Verdict.FAIL
     outcomes = [rule for rule in judgement.findings.rules if rule.rule == AS_PREDICTED.name]
     assert {one.trial: one.verdict for one in outcomes} == {
@@ -56,7 +56,7 @@ def test_a_request_in_a_hundred_without_an_answer_is_too_many() -> None:
 def test_each_trial_has_a_figure_of_its_own() -> None:
     figures = concluded(both(unanswered=1)).measurements
     assert [figure.trial for figure in figures] == [MESH, DIRECT]
-    assert [figure.holds for figure in figures] == [True, True]
+    assert [figure.is_as_predicted for figure in figures] == [True, True]
 
 
 def test_the_table_sets_both_ways_side_by_side() -> None:

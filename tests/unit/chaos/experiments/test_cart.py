@@ -4,7 +4,7 @@ from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome
 from chaos.experiments.catalogue.cart import EXPLAINED, KEPT, LAST, SLOPPY, STRICT, CartSplit
-from chaos.experiments.measurements.cart_returns import Return, returns
+from chaos.experiments.measurements.cart_returns import ReturnedItem, explain_returns
 from tests.unit.chaos.experiments.findings import observed, rule
 from tests.unit.chaos.experiments.recordings import recording
 from tests.unit.chaos.experiments.sets import Kept, Sets
@@ -20,9 +20,9 @@ def concluded(sets: Sets) -> Findings:
     return CartSplit().conclude(recording(sets.trial()))
 
 
-def found(sets: Sets, *returned: str) -> list[Return]:
+def found(sets: Sets, *returned: str) -> list[ReturnedItem]:
     values = {value.text for state in sets.states for value in state.values}
-    return list(returns(sets.operations, values, returned))
+    return list(explain_returns(sets.operations, values, returned))
 
 
 def taken_out_on_one_side() -> Sets:
@@ -49,8 +49,11 @@ def test_an_item_returns_from_the_cart_of_who_had_not_seen_it_go() -> None:
 def test_what_brought_it_back_is_named() -> None:
     sets = taken_out_on_one_side()
     [one] = found(sets, "1")
-    assert (one.removal.client, one.keeper and one.keeper.client) == ("c1", "c4")
-    assert one.joined is sets.operations[-2]
+    assert (one.removal.client, one.concurrent_write and one.concurrent_write.client) == (
+        "c1",
+        "c4",
+    )
+    assert one.merging_read is sets.operations[-2]
 
 
 def test_the_return_is_drawn() -> None:
@@ -78,7 +81,7 @@ def test_of_several_who_kept_it_the_one_whose_cart_was_joined_is_named() -> None
     other = sets.adds(CART, "c2", 11.005, "1 8", first)
     sets.ends(CART, sets.adds(CART, "c2", 12, "1 8 9", one, other))
     [back] = found(sets, "1")
-    assert back.keeper is other
+    assert back.concurrent_write is other
 
 
 def test_who_certainly_failed_kept_nothing() -> None:
@@ -88,7 +91,7 @@ def test_who_certainly_failed_kept_nothing() -> None:
     sets.adds(CART, "c1", 12, "2", first)
     sets.write(CART, "c4", 13, "1 2 3", after=seen, outcome=Outcome.FAIL)
     [one] = found(sets, "1")
-    assert one.keeper is None
+    assert one.concurrent_write is None
 
 
 def test_an_item_that_is_gone_though_nobody_took_it_out_is_lost() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from chaos.errors import SettingError
-from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, SETS, named
+from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, SETS, find_experiments
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.faults.links import CutKind
@@ -61,7 +61,7 @@ def test_it_says_what_it_is_in_whole_sentences(experiment: Experiment) -> None:
 @each
 def test_it_is_found_by_name_and_number(experiment: Experiment) -> None:
     for name in (experiment.name, experiment.id, experiment.id.lower()):
-        assert list(named(name)) == [experiment]
+        assert list(find_experiments(name)) == [experiment]
 
 
 @each
@@ -121,7 +121,7 @@ def test_the_same_seed_plans_the_same_takes(experiment: Experiment) -> None:
 @pytest.mark.parametrize("name", ["", "E", "E00", "half split", "quick-set", "refuse"])
 def test_what_is_not_there_is_refused_with_what_is(name: str) -> None:
     with pytest.raises(SettingError) as refusal:
-        named(name)
+        find_experiments(name)
     said = str(refusal.value)
     assert said.startswith(f"there is no experiment {name!r}; there are: quick ")
     assert all(one.name in said.split() for one in EXPERIMENTS)
@@ -129,5 +129,5 @@ def test_what_is_not_there_is_refused_with_what_is(name: str) -> None:
 
 @pytest.mark.parametrize("name", SETS)
 def test_a_set_is_made_of_experiments_that_there_are(name: str) -> None:
-    assert [one.id for one in named(name)] == list(SETS[name].ids)
+    assert [one.id for one in find_experiments(name)] == list(SETS[name].ids)
     assert set(SETS[name].cuts) <= set(ALL_CUTS)

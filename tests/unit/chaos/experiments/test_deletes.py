@@ -16,7 +16,7 @@ from chaos.experiments.measurements.tombstones import (
     SHOWN,
     WAITS,
 )
-from chaos.workloads.scripted_deletes import LOOK
+from chaos.workloads.scripted_deletes import FINAL_READ
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording
@@ -56,7 +56,7 @@ def _noted(operation: Operation, note: str) -> Operation:
 def test_what_stays_away_passes_all_rules() -> None:
     story = Story()
     story.read(at=(4.0, 4.1))
-    story.read(at=(31.0, 31.1), note=LOOK)
+    story.read(at=(31.0, 31.1), note=FINAL_READ)
     findings = story.concluded()
     assert [one for one in findings.rules if one.verdict is not Verdict.PASS] == []
 
@@ -89,7 +89,7 @@ def test_a_value_that_the_deletion_did_not_know_may_be_shown() -> None:
     story = Story()
     beside = story.told.write("beside", at=(3.1, 3.15), by="c4")
     story.told.ends(beside)
-    story.read(beside, at=(31.0, 31.1), note=LOOK)
+    story.read(beside, at=(31.0, 31.1), note=FINAL_READ)
     findings = story.concluded()
     assert rule(findings, NEVER_SHOWN).verdict is Verdict.PASS
     assert rule(findings, SHOWN).verdict is Verdict.PASS
@@ -99,7 +99,7 @@ def test_a_node_that_shows_less_than_the_homes_hold_is_found_out() -> None:
     story = Story()
     anew = story.told.write("anew", at=(31.0, 31.1))
     story.told.ends(anew)
-    look = story.read(at=(31.5, 31.6), note=LOOK)
+    look = story.read(at=(31.5, 31.6), note=FINAL_READ)
     outcome = rule(story.concluded(), SHOWN)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (look.index,)

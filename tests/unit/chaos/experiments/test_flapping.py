@@ -7,9 +7,9 @@ import pytest
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, Recording
-from chaos.experiments.catalogue.flapping import CALM, MODES, Flapping
+from chaos.experiments.catalogue.flapping import CALM, MODES, FlappingNetwork
 from chaos.experiments.catalogue.halves import SIDES
-from chaos.experiments.runner.judging import AS_PREDICTED, judge
+from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
 from tests.unit.chaos.checkers.histories import NODES, Told, fault
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import named, recording
@@ -42,7 +42,7 @@ def run(counted: Mapping[str, float], *, afterwards: Outcome = Outcome.OK) -> Re
 
 
 def concluded(**counted: float) -> Findings:
-    return Flapping().conclude(run(counted))
+    return FlappingNetwork().conclude(run(counted))
 
 
 def test_what_the_cuts_explain_is_no_storm() -> None:
@@ -82,5 +82,7 @@ def test_where_nobody_dialled_the_network_did_not_flap() -> None:
 
 def test_requests_that_fail_after_the_last_cut_are_not_as_predicted() -> None:
     made = run({"peer_dials_total": 3.0}, afterwards=Outcome.INFO)
-    [outcome] = [r for r in judge(Flapping(), made).findings.rules if r.rule == AS_PREDICTED.name]
+    [outcome] = [
+        r for r in judge_run(FlappingNetwork(), made).findings.rules if r.rule == AS_PREDICTED.name
+    ]
     assert outcome.verdict is Verdict.FAIL

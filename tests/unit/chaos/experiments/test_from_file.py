@@ -146,7 +146,10 @@ SHIPPED = [
 
 @pytest.mark.parametrize("shipped", SHIPPED, ids=lambda one: one.name)
 def test_a_copy_of_a_file_of_the_catalogue_is_the_same_experiment(read, shipped):
-    [listed], copy = index.named(shipped.name.removesuffix(".toml")), read(shipped.read_text())
+    [listed], copy = (
+        index.find_experiments(shipped.name.removesuffix(".toml")),
+        read(shipped.read_text()),
+    )
     assert copy.trials(["drop", "stall"], 1) == listed.trials(["drop", "stall"], 1)
     assert (copy.title, copy.meets) == (listed.title, listed.meets)
     assert listed.command == f"dynamo chaos run {listed.name}"

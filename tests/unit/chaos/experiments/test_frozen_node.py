@@ -9,8 +9,8 @@ from chaos.experiments.catalogue.frozen_node import (
     MODES,
     TAKEN_IN,
     FrozenNode,
-    is_read_without,
-    is_written_without,
+    can_read_without,
+    can_write_without,
 )
 from tests.unit.chaos.checkers.histories import INFO, PRIMARIES, Told, fault, marks, placed
 from tests.unit.chaos.experiments.findings import looked, measured, rule
@@ -64,7 +64,7 @@ def test_a_write_that_is_answered_though_it_needs_who_stands_still_is_not_as_pre
     told = Told(mode=STRICT)
     told.write("x", node="n4", at=(2.1, 2.2))
     figures = concluded(told=told).measurements
-    assert not all(figure.holds for figure in figures)
+    assert not all(figure.is_as_predicted for figure in figures)
 
 
 def test_writes_that_are_first_seen_when_it_goes_on_came_late() -> None:
@@ -91,9 +91,9 @@ def test_writes_that_are_first_seen_when_it_goes_on_came_late() -> None:
 def test_a_write_needs_a_coordinator_that_moves_and_enough_others(
     mode: ConsistencyMode, node: str, written: bool
 ) -> None:
-    assert is_written_without(FROZEN, placed("k"), mode, node) is written
+    assert can_write_without(FROZEN, placed("k"), mode, node) is written
 
 
 def test_a_read_needs_as_many_other_homes_as_it_asks_for() -> None:
-    assert is_read_without(FROZEN, placed("k"), STRICT)
-    assert not is_read_without(FROZEN, placed("k"), ALL)
+    assert can_read_without(FROZEN, placed("k"), STRICT)
+    assert not can_read_without(FROZEN, placed("k"), ALL)

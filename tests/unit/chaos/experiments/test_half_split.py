@@ -7,10 +7,10 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
 from chaos.experiments.catalogue import index
 from chaos.experiments.catalogue.halves import MODES, SIDES
-from chaos.experiments.runner.judging import AS_PREDICTED, judge
+from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
 from tests.unit.chaos.experiments.recordings import Cut, recording
 
-[HALF_SPLIT] = index.named("half-split")
+[HALF_SPLIT] = index.find_experiments("half-split")
 STRICT, SLOPPY = MODES[:2]
 AT_S = [12.0 + 0.1 * i for i in range(70)]
 
@@ -26,9 +26,9 @@ def cut(mode: ConsistencyMode, *, a_percent: int, b_percent: int) -> Cut:
 
 
 def verdict_on_predictions(made: Cut) -> tuple[Verdict, int, list[tuple]]:
-    judgement = judge(HALF_SPLIT, recording(made.trial(), experiment="half-split"))
+    judgement = judge_run(HALF_SPLIT, recording(made.trial(), experiment="half-split"))
     [outcome] = [rule for rule in judgement.findings.rules if rule.rule == AS_PREDICTED.name]
-    missed = [row for row in judgement.findings.availability if not row.holds]
+    missed = [row for row in judgement.findings.availability if not row.is_as_predicted]
     assert len(outcome.breaches) == len(missed)
     return outcome.verdict, outcome.checked, [(m.side, m.measured, m.predicted) for m in missed]
 

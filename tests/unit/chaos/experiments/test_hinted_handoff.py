@@ -65,7 +65,7 @@ def test_a_hint_is_expected_for_each_key_of_the_dead_home_written_meanwhile() ->
 
 
 def test_fewer_hints_than_keys_are_not_as_predicted() -> None:
-    assert not held(concluded(kept=-1.0)).holds
+    assert not held(concluded(kept=-1.0)).is_as_predicted
 
 
 def test_hints_that_died_with_their_holder_are_found_out() -> None:

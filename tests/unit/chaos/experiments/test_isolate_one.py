@@ -6,7 +6,7 @@ from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules import quorum_intersection
 from chaos.experiments.catalogue.halves import MODES
 from chaos.experiments.catalogue.isolate_one import SIDES, IsolateOne
-from chaos.experiments.runner.judging import AS_PREDICTED, judge
+from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
 from tests.unit.chaos.experiments.recordings import Cut, recording
 
 STRICT = MODES[0]
@@ -18,13 +18,13 @@ def judged(*, alone: bool = False, others: bool = True) -> Judgement:
     made = Cut(mode=STRICT, sides=SIDES)
     made.asks("alone", Action.GET, AT_S, answered=alone)
     made.asks("others", Action.GET, AT_S, answered=others)
-    return judge(IsolateOne(), recording(made.trial(), experiment="isolate-one"))
+    return judge_run(IsolateOne(), recording(made.trial(), experiment="isolate-one"))
 
 
 def outcome(judgement: Judgement, rule: Rule) -> tuple[Verdict, list[tuple]]:
     """Its verdict, and the shares that are not as predicted."""
     [found] = [one for one in judgement.findings.rules if one.rule == rule.name]
-    missed = [row for row in judgement.findings.availability if not row.holds]
+    missed = [row for row in judgement.findings.availability if not row.is_as_predicted]
     return found.verdict, [(row.side, row.measured, row.predicted) for row in missed]
 
 

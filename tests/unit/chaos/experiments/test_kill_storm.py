@@ -60,4 +60,4 @@ def test_with_two_homes_dead_a_strict_quorum_is_predicted_to_fail(
     [row] = concluded(answered=answered).availability
     assert (row.action, row.requests) == ("read", 3), "who asks the dead is not counted"
     assert (round(row.measured, 1), row.predicted) == (measured, 0.0)
-    assert row.holds is not answered
+    assert row.is_as_predicted is not answered

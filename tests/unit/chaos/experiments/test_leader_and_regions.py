@@ -15,10 +15,10 @@ from chaos.checkers.recordings.recording import (
 )
 from chaos.checkers.rules import web_sessions
 from chaos.cli import main
-from chaos.experiments.catalogue.leader import Leader, cost_of
-from chaos.experiments.catalogue.regions import LAG, none_fails, within_the_lag
-from chaos.experiments.runner.judging import notes
-from chaos.report.charts.costs import costs
+from chaos.experiments.catalogue.leader import LeaderComparison, measure_cost
+from chaos.experiments.catalogue.regions import LAG, check_loss_within_lag, check_none_fails
+from chaos.experiments.runner.judging import find_anomalies
+from chaos.report.charts.costs import draw_costs
 from chaos.workloads.redis_clients import REDIS
 from tests.unit.chaos.checkers.histories import fault, marks
 from tests.unit.chaos.experiments.recordings import recording
@@ -76,17 +76,17 @@ def split_brain(name, **head):
 
 
 def test_each_cost_is_counted_from_what_clients_were_told():
-    cost = cost_of(split_brain("cut-redis"))
+    cost = measure_cost(split_brain("cut-redis"))
     assert (cost.lost, cost.writes, cost.stale, cost.reads) == (1, 2, 1, 2)
     assert (cost.locks_shared, cost.locks) == (1, 1)
     measured = (cost.near_outage_s, cost.far_outage_s, cost.set_ms)
     assert measured == pytest.approx((5, 4, 2), abs=0.01)
     shown = ("5.0 / 4.0", "1 of 2", "1 of 2", "1 of 1", "no lists", "no lists", "2.0")
-    assert costs([cost]).data.rows[0][2:] == shown
+    assert draw_costs([cost]).data.rows[0][2:] == shown
 
 
 def test_the_timeline_marks_the_stale_reads_and_lost_writes_of_redis_clients():
-    noted = notes(recording(split_brain("cut-redis")))["cut-redis"]
+    noted = find_anomalies(recording(split_brain("cut-redis")))["cut-redis"]
     assert (noted.stale, noted.lost) == ({6}, {2})
 
 
@@ -94,8 +94,8 @@ def test_an_unconfirmed_write_is_stale_only_if_it_was_seen_before_the_newer_one(
     unconfirmed = asked(SET, "k", 1, "x", of="sessions", outcome=Outcome.INFO)
     rest = asked(SET, "k", 5, "y", of="sessions"), asked(GET, "k", 6, "x", of="sessions")
     seen = asked(GET, "k", 2, "x", of="sessions")
-    assert cost_of(trial("cut-redis-safe", unconfirmed, *rest)).stale == 0
-    assert cost_of(trial("cut-redis-safe", unconfirmed, seen, *rest)).stale == 1
+    assert measure_cost(trial("cut-redis-safe", unconfirmed, *rest)).stale == 0
+    assert measure_cost(trial("cut-redis-safe", unconfirmed, seen, *rest)).stale == 1
 
 
 @pytest.mark.parametrize(
@@ -103,19 +103,24 @@ def test_an_unconfirmed_write_is_stale_only_if_it_was_seen_before_the_newer_one(
     [("cut-redis", StoreKind.REDIS, Verdict.PASS), ("cut-loose", StoreKind.CLUSTER, Verdict.FAIL)],
 )
 def test_redis_is_measured_and_this_store_is_judged(name, store, verdict):
-    assert Leader().rules(split_brain(name, store=store))[-1].verdict is verdict
+    assert LeaderComparison().rules(split_brain(name, store=store))[-1].verdict is verdict
 
 
 @pytest.mark.parametrize("lacking", ["logins", "sessions", "locks"])
 def test_a_store_that_refuses_a_workload_has_kept_no_promise(lacking):
     done = [asked(SET, "a", 1), asked(GET, "k", 2, of="sessions"), asked(SET, "l", 2, of="locks")]
-    assert Leader().rules(trial("cut-strict", *done, there="a"))[-1].verdict is Verdict.PASS
+    assert (
+        LeaderComparison().rules(trial("cut-strict", *done, there="a"))[-1].verdict is Verdict.PASS
+    )
     done = [replace(o, outcome=Outcome.FAIL) if o.workload == lacking else o for o in done]
-    assert Leader().rules(trial("cut-strict", *done, there="a"))[-1].verdict is Verdict.INVALID
+    assert (
+        LeaderComparison().rules(trial("cut-strict", *done, there="a"))[-1].verdict
+        is Verdict.INVALID
+    )
 
 
 def test_a_trial_that_ended_before_its_first_request_is_invalid():
-    assert Leader().rules(trial("cut-strict"))[-1].verdict is Verdict.INVALID
+    assert LeaderComparison().rules(trial("cut-strict"))[-1].verdict is Verdict.INVALID
 
 
 def test_without_a_server_the_comparison_says_how_to_get_one(monkeypatch, tmp_path):
@@ -166,7 +171,7 @@ def test_a_lost_region_takes_only_its_own_writes_within_its_lag(gone, lag_s, ver
     ]
     head = {"marks": marks(asked=5.0), "figures": {LAG: lag_s}}
     lost = trial("lost", *done, there=set("abc") - set(gone), gone=gone, **head)
-    assert within_the_lag(lost).verdict is verdict
+    assert check_loss_within_lag(lost).verdict is verdict
 
 
 @pytest.mark.parametrize(
@@ -175,4 +180,4 @@ def test_a_lost_region_takes_only_its_own_writes_within_its_lag(gone, lag_s, ver
 )
 def test_only_requests_to_a_lost_region_may_fail(side, at_s, verdict):
     failed = asked(SET, "a", at_s, side=side, outcome=Outcome.INFO)
-    assert none_fails(trial("lost", failed, marks=marks(asked=5.0))).verdict is verdict
+    assert check_none_fails(trial("lost", failed, marks=marks(asked=5.0))).verdict is verdict

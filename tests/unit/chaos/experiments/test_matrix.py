@@ -8,14 +8,14 @@ from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, HeldValue, Operation, Outcome, Trial
 from chaos.checkers.recordings.values import TaggedValue
 from chaos.experiments.catalogue.matrix import (
-    HARDSHIPS,
     MODES,
     NO_FAULT,
     REGISTERS,
+    SCENARIOS,
     SETS,
     Matrix,
-    costs,
-    nothing_lost,
+    check_set_additions,
+    measure_costs,
 )
 from chaos.workloads.redis_clients import LINEARIZABLE
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault, marks
@@ -52,19 +52,19 @@ def of_workload(trial: Trial, workload: str) -> Trial:
 
 def test_additions_that_are_all_there_are_no_loss() -> None:
     trial = sets(element(1, "x"), element(2, "y"))
-    outcome = nothing_lost(trial)
+    outcome = check_set_additions(trial)
     assert outcome.verdict is Verdict.PASS
     assert outcome.checked == 2
 
 
 def test_a_set_with_siblings_that_lost_an_addition_fails() -> None:
-    outcome = nothing_lost(sets(element(2, "y")))
+    outcome = check_set_additions(sets(element(2, "y")))
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (1,)
 
 
 def test_where_nothing_was_added_nothing_is_proved() -> None:
-    assert nothing_lost(of_workload(Told().trial(), SETS)).verdict is Verdict.INVALID
+    assert check_set_additions(of_workload(Told().trial(), SETS)).verdict is Verdict.INVALID
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_lost_additions_are_counted(
     trial = sets(*left, mode=mode)
     asked = of_workload(sets(*left, mode=mode), REGISTERS).operations[:1]
     both = msgspec.structs.replace(trial, operations=(*trial.operations, renumbered(asked[0], 4)))
-    [cost] = [one for one in costs(both, NO_FAULT) if one.mode == mode.name]
+    [cost] = [one for one in measure_costs(both, NO_FAULT) if one.mode == mode.name]
     assert cost.lost == 50 * lost
 
 
@@ -109,14 +109,14 @@ def registers(mode: ConsistencyMode, *, stale: bool) -> Trial:
 
 
 def test_what_is_stale_and_unanswered_is_counted_while_the_fault_is_known() -> None:
-    [cost] = costs(registers(SLOPPY, stale=True), "split")
+    [cost] = measure_costs(registers(SLOPPY, stale=True), "split")
     assert (cost.requests, cost.unavailable) == (4, 50.0)
     assert (cost.mode, cost.fault, cost.stale) == ("sloppy 1/1", "split", 100.0)
 
 
 def test_the_matrix_is_every_mode_under_every_fault() -> None:
     trials = Matrix().trials(("refuse", "drop", "stall"), 1)
-    assert [trial.name for trial in trials] == list(HARDSHIPS)
+    assert [trial.name for trial in trials] == list(SCENARIOS)
     assert all(set(trial.modes) == {*MODES, LINEARIZABLE} for trial in trials)
     assert {trial.cut for trial in trials} == {"", "drop"}
     assert len({mode.name for mode in MODES if mode.conflicts is Conflicts.LWW}) == len(MODES) / 2
@@ -133,9 +133,9 @@ def test_all_rows_have_their_keys_in_the_same_partitions_which_the_seed_draws() 
 
 
 def test_only_a_promised_zero_has_no_interval() -> None:
-    [loose] = costs(registers(SLOPPY, stale=False), "split")
-    [strict] = costs(registers(SIBLINGS, stale=False), "split")
-    [broken] = costs(registers(SIBLINGS, stale=True), "split")
+    [loose] = measure_costs(registers(SLOPPY, stale=False), "split")
+    [strict] = measure_costs(registers(SIBLINGS, stale=False), "split")
+    [broken] = measure_costs(registers(SIBLINGS, stale=True), "split")
     assert (loose.stale, strict.stale, broken.stale) == (0, 0, 100)
     assert [bool(dot.stale_interval) for dot in (loose, strict, broken)] == [True, False, True]
 
@@ -148,7 +148,7 @@ def test_the_matrix_may_be_of_some_faults_beside_none() -> None:
     matrix = Matrix(("kill", "split"))
     assert [trial.name for trial in matrix.trials(("drop",), 1)] == ["calm", "split", "kill"]
     assert matrix.command == "dynamo chaos matrix --fault split --fault kill"
-    assert Matrix(tuple(HARDSHIPS)).command == Matrix().command == "dynamo chaos matrix"
+    assert Matrix(tuple(SCENARIOS)).command == Matrix().command == "dynamo chaos matrix"
 
 
 def test_the_matrix_concludes_from_the_trials_that_there_are() -> None:

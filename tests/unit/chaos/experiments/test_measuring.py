@@ -5,17 +5,17 @@ import pytest
 
 from chaos.checkers.findings import Availability
 from chaos.checkers.outcomes import RuleOutcome, Verdict
-from chaos.checkers.predictions.availability import all_but
+from chaos.checkers.predictions.availability import reach_except
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome, Trial
 from chaos.checkers.support.arrivals import OVERFULL
 from chaos.experiments.measurements.availability import (
     TAIL_S,
-    asked_everywhere,
-    availability,
-    quantile_ms,
+    check_all_sides_asked,
+    latency_quantile_ms,
+    measure_availability,
 )
-from chaos.report.times import percent_ok
+from chaos.report.times import percent_answered
 from tests.unit.chaos.checkers.histories import Told, is_unknown_for
 from tests.unit.chaos.experiments.recordings import Cut
 
@@ -27,7 +27,7 @@ KNOWN = [12.0 + 0.5 * i for i in range(10)]
 
 
 def rows(cut: Cut) -> dict[tuple[str, str], Availability]:
-    return {(row.side, row.action): row for row in availability([cut.trial()])}
+    return {(row.side, row.action): row for row in measure_availability([cut.trial()])}
 
 
 def test_each_side_is_measured_by_itself() -> None:
@@ -98,19 +98,19 @@ def test_roaming_clients_are_a_side_of_their_own() -> None:
 def test_who_reached_whom_may_be_told() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN)
-    lonely = all_but({("n1", other) for other in ("n2", "n3", "n4", "n5")})
-    [row] = availability([cut.trial()], lonely)
+    lonely = reach_except({("n1", other) for other in ("n2", "n3", "n4", "n5")})
+    [row] = measure_availability([cut.trial()], lonely)
     assert row.predicted == 0.0
 
 
 def test_without_a_fault_that_was_known_there_is_no_row() -> None:
     told = Told()
     told.read()
-    assert availability([told.trial()]) == ()
+    assert measure_availability([told.trial()]) == ()
 
 
 def test_of_no_requests_there_is_no_share() -> None:
-    assert (percent_ok([]), quantile_ms([], 0.5)) == (None, None)
+    assert (percent_answered([]), latency_quantile_ms([], 0.5)) == (None, None)
 
 
 @pytest.mark.parametrize(("share", "ms"), [(0.0, 10), (0.5, 60), (0.99, 100), (1.0, 100)])
@@ -119,14 +119,14 @@ def test_a_quantile_is_that_of_answered_requests(share: float, ms: float) -> Non
     for tenth in range(1, 11):
         told.read(at=(1.0, 1.0 + tenth / 100))
     told.read(at=(1.0, 99.0), outcome=Outcome.INFO)
-    assert quantile_ms(told.operations, share) == pytest.approx(ms)
+    assert latency_quantile_ms(told.operations, share) == pytest.approx(ms)
 
 
 # What nobody asked
 
 
 def everywhere(trial: Trial) -> RuleOutcome:
-    return asked_everywhere(trial, availability([trial]))
+    return check_all_sides_asked(trial, measure_availability([trial]))
 
 
 def on_both_sides() -> Cut:

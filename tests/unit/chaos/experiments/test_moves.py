@@ -6,7 +6,12 @@ from msgspec.structs import replace
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, ReplicaState, TimeBounds
-from chaos.experiments.measurements.moves import all_answered, by_phase, phases, what_clients_saw
+from chaos.experiments.measurements.moves import (
+    check_all_answered,
+    check_move,
+    measure_phases,
+    split_into_phases,
+)
 from tests.unit.chaos.checkers.histories import marks
 from tests.unit.chaos.experiments.findings import observed
 from tests.unit.chaos.experiments.recordings import Cut
@@ -24,7 +29,7 @@ def trial(*, fails_at_s=11.0, has_moved=True, digest="1"):
 
 
 def test_requests_are_counted_by_phase():
-    findings = what_clients_saw([trial()])
+    findings = check_move([trial()])
     assert [row["answered_percent"] for row in findings.tables[0].records] == [
         100,
         50,
@@ -39,7 +44,10 @@ def test_requests_are_counted_by_phase():
 def test_a_phase_begins_when_the_lab_begins_to_make_its_fault():
     made = trial()
     slow = replace(made.head.faults[0], began=TimeBounds(from_s=9.0, until_s=10.0))
-    assert phases(replace(made, head=replace(made.head, faults=(slow,))))["before"].until_s == 9.0
+    assert (
+        split_into_phases(replace(made, head=replace(made.head, faults=(slow,))))["before"].until_s
+        == 9.0
+    )
 
 
 def test_the_summary_counts_the_same_requests_as_the_phase_of_the_fault():
@@ -51,7 +59,7 @@ def test_the_summary_counts_the_same_requests_as_the_phase_of_the_fault():
         "ended": TimeBounds(from_s=20.0, until_s=21.0),
     }
     slow = replace(made.head.faults[0], **edges)
-    findings = by_phase([replace(made, head=replace(made.head, faults=(slow,)))])
+    findings = measure_phases([replace(made, head=replace(made.head, faults=(slow,)))])
     [row] = [row for row in findings.tables[0].records if row["phase"] == "fault"]
     assert (row["time_s"], row["requests"]) == ((9, 21), 3)
     assert observed(findings, "from_s", "until_s") == [(9, 21)]
@@ -60,22 +68,24 @@ def test_the_summary_counts_the_same_requests_as_the_phase_of_the_fault():
 
 def test_a_move_may_begin_before_the_fault_and_outlast_it():
     made = trial()
-    parts = phases(replace(made, head=replace(made.head, marks=marks(ordered=8.0, moved=25.0))))
+    parts = split_into_phases(
+        replace(made, head=replace(made.head, marks=marks(ordered=8.0, moved=25.0)))
+    )
     assert [part.from_s for part in parts.values()] == [0, 8, 10, 20, 25]
 
 
 @pytest.mark.parametrize("flaw", [{"has_moved": False}, {"digest": None}])
 def test_a_move_fails_if_it_does_not_end_or_leaves_the_new_node_empty(flaw):
-    assert what_clients_saw([trial(**flaw)]).rules[0].verdict is Verdict.FAIL
+    assert check_move([trial(**flaw)]).rules[0].verdict is Verdict.FAIL
 
 
 @pytest.mark.parametrize(("at_s", "verdict"), [(12.0, Verdict.PASS), (14.0, Verdict.FAIL)])
 def test_only_failures_after_the_order_are_held_against_the_move(at_s, verdict):
-    assert all_answered([trial(fails_at_s=at_s)]).rules[0].verdict is verdict
+    assert check_all_answered([trial(fails_at_s=at_s)]).rules[0].verdict is verdict
 
 
 @pytest.mark.parametrize(("at_s", "verdict"), [(9.0, Verdict.PASS), (11.0, Verdict.FAIL)])
 def test_without_a_move_failures_count_from_the_fault_on(at_s, verdict):
     made = trial(fails_at_s=at_s)
     made = replace(made, head=replace(made.head, marks=marks(broken=10.0)))
-    assert all_answered([made]).rules[0].verdict is verdict
+    assert check_all_answered([made]).rules[0].verdict is verdict

@@ -3,8 +3,8 @@
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import HeldValue, Outcome, Trial
-from chaos.experiments.catalogue.one_way import ALL, REPLIES, REQUESTS, OneWay, done_once
-from chaos.experiments.runner.judging import AS_PREDICTED, judge
+from chaos.experiments.catalogue.one_way import ALL, REPLIES, REQUESTS, OneWay, check_applied_once
+from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
 from tests.unit.chaos.checkers.histories import INFO, Told, fault, marks
 from tests.unit.chaos.experiments.findings import rows
 from tests.unit.chaos.experiments.recordings import named, recording
@@ -51,16 +51,16 @@ def test_a_write_that_was_shown_was_done_though_it_is_replaced_in_the_end() -> N
 
 def test_a_write_that_arrived_and_is_nowhere_is_not_as_predicted() -> None:
     run = recording(trial(ALL), trial(REPLIES, kept=False), trial(REQUESTS), experiment="one-way")
-    [outcome] = [r for r in judge(OneWay(), run).findings.rules if r.rule == AS_PREDICTED.name]
+    [outcome] = [r for r in judge_run(OneWay(), run).findings.rules if r.rule == AS_PREDICTED.name]
     assert outcome.verdict is Verdict.FAIL
     assert (len(outcome.breaches), done_percent(OneWay().conclude(run))) == (1, 0)
 
 
 def test_a_write_that_stands_beside_itself_fails() -> None:
-    outcome = done_once(trial(REPLIES, twice=True))
+    outcome = check_applied_once(trial(REPLIES, twice=True))
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (2,)
-    assert done_once(trial(ALL)).verdict is Verdict.PASS
+    assert check_applied_once(trial(ALL)).verdict is Verdict.PASS
 
 
 def test_what_became_of_writes_is_told_by_who_was_asked() -> None:

@@ -2,7 +2,7 @@
 
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
-from chaos.experiments.catalogue.partial import EQUAL, MODES, RELAYED, Partial
+from chaos.experiments.catalogue.partial import EQUAL, MODES, RELAYED, PartialSplit
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, observed, rule
 from tests.unit.chaos.experiments.recordings import recording
@@ -28,7 +28,7 @@ def concluded(*, equal: bool = True, asked: str = "n1") -> Findings:
         looked(at_s, **{node: {"hints_delivered_total": hints} for node in NODES})
         for at_s, hints in ((9.0, 1.0), (12.0, 1.0), (24.0, 3.0), (27.0, 50.0))
     ]
-    return Partial().conclude(recording(told.trial()))
+    return PartialSplit().conclude(recording(told.trial()))
 
 
 def test_replicas_that_others_bring_together_are_well() -> None:

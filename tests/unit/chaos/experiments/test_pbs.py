@@ -18,10 +18,10 @@ from chaos.checkers.recordings.recording import (
     Trial,
     TrialHead,
 )
-from chaos.experiments.catalogue.pbs import PREDICTED, READERS, TRACED, Pbs
-from chaos.experiments.measurements.delays import Delays
+from chaos.experiments.catalogue.pbs import PREDICTED, READERS, TRACED, StalenessPrediction
+from chaos.experiments.measurements.delays import MeasuredDelays
 from chaos.experiments.trial.plan import NODES
-from chaos.workloads.timed_reads import lag_note
+from chaos.workloads.timed_reads import format_lag_note
 from tests.unit.chaos.checkers.histories import fault
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording
@@ -91,7 +91,14 @@ class Network:
             seen = (text if sees else before,)
             read_s = write.returned_s + lag_s
             self._add(
-                Action.GET, mode, reader, placed.key, read_s, 0.0, shown=seen, note=lag_note(lag_s)
+                Action.GET,
+                mode,
+                reader,
+                placed.key,
+                read_s,
+                0.0,
+                shown=seen,
+                note=format_lag_note(lag_s),
             )
 
     def _add(
@@ -153,7 +160,7 @@ def network() -> Network:
 
 
 def conclude(network: Network) -> Findings:
-    return Pbs().conclude(network.recording())
+    return StalenessPrediction().conclude(network.recording())
 
 
 def test_reads_that_the_delays_explain_are_as_predicted(network: Network) -> None:
@@ -204,9 +211,9 @@ def test_links_that_were_not_measured_predict_nothing() -> None:
 
 def test_ways_there_are_what_a_round_takes_less_the_way_back(network: Network) -> None:
     calm = [op for op in network.operations if op.invoked_s < DELAYED_S]
-    delays = Delays.of(calm, network.operations[len(calm) :])
-    assert delays.back_s == pytest.approx(BACK_S)
+    delays = MeasuredDelays.from_requests(calm, network.operations[len(calm) :])
+    assert delays.return_s == pytest.approx(BACK_S)
     for pair, delay_s in DELAY_S.items():
-        assert np.median(delays.came_s[pair]) == pytest.approx(delay_s)
-        assert np.median(delays.written_s[pair]) == pytest.approx(delay_s)
-    assert not delays.missing(NODES)
+        assert np.median(delays.read_arrival_s[pair]) == pytest.approx(delay_s)
+        assert np.median(delays.write_arrival_s[pair]) == pytest.approx(delay_s)
+    assert not delays.unmeasured_links(NODES)

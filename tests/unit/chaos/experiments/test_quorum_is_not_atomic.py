@@ -5,7 +5,7 @@ from collections.abc import Iterable
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.linearizability.history_check import Unknown
+from chaos.checkers.linearizability.history_check import SearchGivenUp
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Operation
 from chaos.experiments.catalogue import quorum_is_not_atomic
@@ -94,7 +94,7 @@ def test_reading_all_replicas_is_predicted_to_go_back_never() -> None:
     made_up.mode = ALL
     went_back(made_up, "k1")
     figures = {figure.group: figure for figure in conclude(made_up).measurements}
-    assert not figures[ALL.name].holds
+    assert not figures[ALL.name].is_as_predicted
 
 
 def test_the_clearest_proof_has_two_readers() -> None:
@@ -111,11 +111,11 @@ def test_the_clearest_proof_has_two_readers() -> None:
 def test_of_keys_whose_search_was_given_up_nothing_is_said(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def give_up(operations: Iterable[Operation]) -> dict[tuple[str, str], Unknown]:
-        return {op.place: Unknown(steps=1) for op in operations}
+    def give_up(operations: Iterable[Operation]) -> dict[tuple[str, str], SearchGivenUp]:
+        return {op.place: SearchGivenUp(steps=1) for op in operations}
 
     made_up = told()
     went_back(made_up, "k1")
     assert rule(conclude(made_up), DECIDED).verdict is Verdict.PASS
-    monkeypatch.setattr(quorum_is_not_atomic, "check_each", give_up)
+    monkeypatch.setattr(quorum_is_not_atomic, "check_each_key", give_up)
     assert rule(conclude(made_up), DECIDED).verdict is Verdict.INVALID

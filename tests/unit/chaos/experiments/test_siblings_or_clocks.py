@@ -6,8 +6,8 @@ from chaos.checkers.recordings.modes import Conflicts
 from chaos.experiments.catalogue.siblings_or_clocks import (
     LOST,
     VARIANTS,
+    SetVariant,
     SiblingsOrClocks,
-    Variant,
 )
 from chaos.experiments.measurements.additions import NOTHING_LOST
 from tests.unit.chaos.experiments.findings import observed, rows, rule
@@ -18,12 +18,12 @@ RACED, LOCKED, *_ = VARIANTS
 SIBLINGS = VARIANTS[-1]
 
 
-def kept(variant: Variant) -> Kept:
+def kept(variant: SetVariant) -> Kept:
     bucket, key = variant.place
     return Kept(variant.mode, bucket, key)
 
 
-def torn(*, without: Variant | None = None, loses: Conflicts = Conflicts.LWW) -> Sets:
+def torn(*, without: SetVariant | None = None, loses: Conflicts = Conflicts.LWW) -> Sets:
     """Both sides add to all sets during the cut, and side A's is lost where it may be.
 
     Args:

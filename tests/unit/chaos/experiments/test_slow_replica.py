@@ -65,7 +65,7 @@ def concluded(
 def test_who_waits_for_all_waits_and_who_does_not_goes_on() -> None:
     findings = concluded()
     assert [outcome.verdict for outcome in findings.rules] == [Verdict.PASS] * 3
-    assert all(figure.holds for figure in findings.measurements)
+    assert all(figure.is_as_predicted for figure in findings.measurements)
 
 
 def test_an_answer_of_all_homes_before_the_slow_one_can_have_spoken_is_a_lie() -> None:
@@ -79,13 +79,13 @@ def test_a_store_that_waits_for_one_more_than_it_needs_is_found_out() -> None:
 
 
 def test_a_wait_much_longer_than_the_delay_is_not_as_predicted() -> None:
-    assert not all(figure.holds for figure in concluded(all_ms=900).measurements)
+    assert not all(figure.is_as_predicted for figure in concluded(all_ms=900).measurements)
 
 
 def test_what_slows_everybody_is_not_held_against_the_slow_home() -> None:
     findings = concluded(two_ms=141, usual_ms=140, all_ms=375)
     assert rule(findings, GOES_ON).verdict is Verdict.PASS
-    assert all(figure.holds for figure in findings.measurements)
+    assert all(figure.is_as_predicted for figure in findings.measurements)
 
 
 def test_a_machine_on_which_everybody_is_slow_proves_nothing() -> None:

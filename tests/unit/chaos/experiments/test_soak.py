@@ -4,8 +4,8 @@ import pytest
 
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, Trial
-from chaos.experiments.catalogue.index import named
-from chaos.experiments.catalogue.soak import RECOVERED, Soak, recovered
+from chaos.experiments.catalogue.index import find_experiments
+from chaos.experiments.catalogue.soak import RECOVERED, Soak, check_recovery
 from chaos.experiments.catalogue.soak_plan import ROUND_S
 from chaos.faults.links import CutKind
 from tests.unit.chaos.checkers.histories import Told, fault, marks
@@ -28,24 +28,24 @@ def trial(*, answered: int, refused: int, healed_s: float = 24.0) -> Trial:
 
 
 def test_a_cluster_that_answers_again_passes() -> None:
-    outcome = recovered(trial(answered=98, refused=2))
+    outcome = check_recovery(trial(answered=98, refused=2))
     assert (outcome.rule, outcome.verdict) == (RECOVERED.name, Verdict.PASS)
     assert (outcome.checked, outcome.numbers["answered_percent"]) == (100, 98)
 
 
 def test_a_cluster_that_stays_silent_fails_and_says_who_asked() -> None:
-    outcome = recovered(trial(answered=90, refused=10))
+    outcome = check_recovery(trial(answered=90, refused=10))
     assert outcome.verdict is Verdict.FAIL
     assert (len(outcome.breaches), outcome.checked) == (10, 100)
     assert outcome.evidence[0] == 90
 
 
 def test_what_was_asked_while_something_was_broken_does_not_count() -> None:
-    assert recovered(trial(answered=90, refused=10, healed_s=29.5)).verdict is Verdict.INVALID
+    assert check_recovery(trial(answered=90, refused=10, healed_s=29.5)).verdict is Verdict.INVALID
 
 
 def test_nothing_asked_proves_nothing() -> None:
-    assert recovered(trial(answered=0, refused=0)).verdict is Verdict.INVALID
+    assert check_recovery(trial(answered=0, refused=0)).verdict is Verdict.INVALID
 
 
 def test_what_happened_is_said_with_its_numbers() -> None:
@@ -81,7 +81,7 @@ def test_links_are_cut_as_the_one_who_asks_wants_it() -> None:
 
 
 def test_a_report_finds_it_without_knowing_how_long_it_was() -> None:
-    [found] = named("soak")
+    [found] = find_experiments("soak")
     assert found.conclude(recording(trial(answered=98, refused=2))) == Soak(40).conclude(
         recording(trial(answered=98, refused=2))
     )

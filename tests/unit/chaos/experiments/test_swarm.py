@@ -12,14 +12,14 @@ from chaos.experiments.catalogue.soak_plan import (
     SPARE,
     WORKLOADS,
     Round,
-    draw,
+    draw_rounds,
 )
 from chaos.experiments.trial.plan import NODES
 from chaos.faults.active import ActiveFaults
 from chaos.faults.kinds import KINDS, Scope
 from chaos.faults.links import CutKind, Link
 from chaos.faults.schedule import KillTrigger, ScheduledFault
-from chaos.workloads.write_once import Once
+from chaos.workloads.write_once import WriteOnce
 from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
 
@@ -31,7 +31,7 @@ durations_s = st.floats(10, 300)
 
 
 def rounds_of(seeds_: range, duration_s: float = 60.0) -> list[Round]:
-    return [drawn for seed in seeds_ for drawn in draw(seed, duration_s, CLIENTS)]
+    return [drawn for seed in seeds_ for drawn in draw_rounds(seed, duration_s, CLIENTS)]
 
 
 def faults_of(rounds: list[Round]) -> list[ScheduledFault]:
@@ -45,16 +45,16 @@ def down(each: ScheduledFault) -> tuple[str, ...]:
 
 @given(seeds, durations_s)
 def test_the_same_seed_draws_the_same(seed: int, duration_s: float) -> None:
-    assert draw(seed, duration_s, CLIENTS) == draw(seed, duration_s, CLIENTS)
+    assert draw_rounds(seed, duration_s, CLIENTS) == draw_rounds(seed, duration_s, CLIENTS)
 
 
 def test_other_seeds_draw_other_things() -> None:
-    assert len({repr(draw(seed, 40, CLIENTS)) for seed in range(50)}) == 50
+    assert len({repr(draw_rounds(seed, 40, CLIENTS)) for seed in range(50)}) == 50
 
 
 @given(seeds, durations_s)
 def test_all_faults_are_over_when_the_round_is(seed: int, duration_s: float) -> None:
-    for drawn in draw(seed, duration_s, CLIENTS):
+    for drawn in draw_rounds(seed, duration_s, CLIENTS):
         for each in drawn.faults:
             assert each.at_s >= 0
             assert each.lasts_s > 0
@@ -63,7 +63,7 @@ def test_all_faults_are_over_when_the_round_is(seed: int, duration_s: float) -> 
 
 @given(seeds, durations_s)
 def test_at_most_two_members_are_down_at_once_or_else_all(seed: int, duration_s: float) -> None:
-    for drawn in draw(seed, duration_s, CLIENTS):
+    for drawn in draw_rounds(seed, duration_s, CLIENTS):
         downs = [each for each in drawn.faults if down(each) not in ((), (SPARE,))]
         assert all(len({*down(h)}) == len(down(h)) <= 2 or down(h) == NODES for h in downs)
         assert all(before.until_s < after.at_s for before, after in pairwise(downs))
@@ -71,18 +71,18 @@ def test_at_most_two_members_are_down_at_once_or_else_all(seed: int, duration_s:
 
 @given(seeds, durations_s)
 def test_no_round_can_lose_all_copies_of_a_write(seed: int, duration_s: float) -> None:
-    for drawn in draw(seed, duration_s, CLIENTS):
+    for drawn in draw_rounds(seed, duration_s, CLIENTS):
         wipes = [each for each in drawn.faults if each.fault.kind in ("wipe", "old-disk")]
         assert len(wipes) <= 1
         if wipes:
             assert len(down(wipes[0])) == 1
             assert all(flow.mode.w >= 2 for flow in drawn.load)
-            assert not drawn.clocks  # whose witnesses are written with W = 1
+            assert not drawn.wrong_clocks  # whose witnesses are written with W = 1
 
 
 @given(seeds)
 def test_every_cut_and_disturbance_can_be_made(seed: int) -> None:
-    for drawn in draw(seed, 120, CLIENTS):
+    for drawn in draw_rounds(seed, 120, CLIENTS):
         for each in drawn.faults:
             faults = ActiveFaults()
             faults.begin(
@@ -93,7 +93,7 @@ def test_every_cut_and_disturbance_can_be_made(seed: int) -> None:
 
 @given(seeds)
 def test_every_round_keeps_siblings_somewhere_and_asks_each_thing_once(seed: int) -> None:
-    for drawn in draw(seed, 60, CLIENTS):
+    for drawn in draw_rounds(seed, 60, CLIENTS):
         assert any(flow.mode.conflicts is Conflicts.SIBLINGS for flow in drawn.load)
         whats = [flow.make().bucket for flow in drawn.load]
         assert len(set(whats)) == len(whats)
@@ -103,7 +103,7 @@ def test_every_round_keeps_siblings_somewhere_and_asks_each_thing_once(seed: int
 
 @given(seeds)
 def test_settings_are_some_that_nodes_take(seed: int) -> None:
-    for drawn in draw(seed, 60, CLIENTS):
+    for drawn in draw_rounds(seed, 60, CLIENTS):
         NodeConfig(node_id=NodeId("n1"), data_dir="data", **drawn.node)  # type: ignore[arg-type]
 
 
@@ -123,14 +123,14 @@ def test_in_time_everything_is_drawn() -> None:
     flows = [flow for drawn in rounds for flow in drawn.load]
     assert {flow.workload for flow in flows} == {
         each.workload for each in (*WORKLOADS.values(), *features)
-    } | {Once}
+    } | {WriteOnce}
     assert {flow.make().bucket for flow in features} <= {flow.make().bucket for flow in flows}
     assert any(each.fault.kind == "pause" and each.lasts_s < 1 for each in faults)
 
 
 @given(seeds, st.sampled_from(CutKind))
 def test_links_are_cut_in_the_ways_that_are_asked_for(seed: int, way: CutKind) -> None:
-    faults = faults_of([*draw(seed, 60, CLIENTS, [way])])
+    faults = faults_of([*draw_rounds(seed, 60, CLIENTS, [way])])
     assert {each.fault.how for each in faults if each.fault.scope is Scope.CUT} == {way}
 
 
@@ -144,7 +144,7 @@ def test_a_round_leaves_most_out() -> None:
 
 
 def test_a_long_soak_has_a_fresh_cluster_every_minute() -> None:
-    rounds = draw(3, 600, CLIENTS)
+    rounds = draw_rounds(3, 600, CLIENTS)
     assert len(rounds) == 600 / ROUND_S
     assert sum(drawn.lasts_s for drawn in rounds) == 600
     assert len({repr(drawn.faults) for drawn in rounds}) == len(rounds)

@@ -18,8 +18,8 @@ from chaos.experiments.catalogue.torn_streams import (
     STRICT,
     TURNS,
     TornStreams,
-    kind_of,
-    turns,
+    classify_error,
+    draw_turns,
 )
 from chaos.faults.links import Link
 from chaos.workloads.clients.lab_client import NEVER_RETURNED
@@ -96,7 +96,7 @@ def test_where_the_system_does_not_tell_of_files_there_is_no_rule_about_them() -
 def test_each_turn_concerns_half_of_the_links_and_kinds_are_evenly_many() -> None:
     among = [Link(a, b) for a in NODES for b in NODES if a != b]
     of_clients = [Link("c1", node) for node in NODES]
-    drawn = [*turns(Random(1), among, of_clients)]
+    drawn = [*draw_turns(Random(1), among, of_clients)]
     assert len(drawn) == TURNS
     for turn in drawn:
         directions = {one for fault in turn for one in fault.directions(NODES, ["c1"])}
@@ -107,7 +107,7 @@ def test_each_turn_concerns_half_of_the_links_and_kinds_are_evenly_many() -> Non
 
 def test_the_same_seed_draws_the_same_turns() -> None:
     links = [Link("n1", "n2"), Link("n2", "n1")]
-    assert [*turns(Random(7), links, links)] == [*turns(Random(7), links, links)]
+    assert [*draw_turns(Random(7), links, links)] == [*draw_turns(Random(7), links, links)]
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_errors_are_of_one_kind_whatever_node_and_number_they_name(
     error: str, kind: str | None
 ) -> None:
     failed = msgspec.structs.replace(Told().read(outcome=FAIL), error=error)
-    assert kind_of(failed) == (kind or "connection ended before the answer")
+    assert classify_error(failed) == (kind or "connection ended before the answer")
 
 
 def test_failed_writes_are_told_apart_from_unknown_ones() -> None:

@@ -60,7 +60,7 @@ def concluded(sets: Sets) -> Findings:
 
 
 def as_predicted(sets: Sets) -> dict[str, bool]:
-    return {figure.group: figure.holds for figure in concluded(sets).measurements}
+    return {figure.group: figure.is_as_predicted for figure in concluded(sets).measurements}
 
 
 def test_the_slow_node_loses_what_it_did_not_see_and_wins_over_what_it_saw() -> None:

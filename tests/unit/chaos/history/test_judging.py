@@ -5,7 +5,13 @@ import json
 import pytest
 
 from chaos.checkers.history import orders
-from chaos.checkers.history.judging import LEVELS, HistoryRule, Judged, decide, judge
+from chaos.checkers.history.judging import (
+    LEVELS,
+    HistoryOutcomes,
+    HistoryRule,
+    judge_history,
+    verdict_for_level,
+)
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.linearizability import history_check
 from chaos.checkers.outcomes import RuleOutcome, Verdict
@@ -20,8 +26,8 @@ def line(client: str, op: str, start: float, end: float, **more: object) -> Line
     return {"client": client, "op": op, **usual, **more}
 
 
-def judged(*lines: Line) -> Judged:
-    return judge(read_history("\n".join(map(json.dumps, lines)).encode()))
+def judged(*lines: Line) -> HistoryOutcomes:
+    return judge_history(read_history("\n".join(map(json.dumps, lines)).encode()))
 
 
 def outcome(rule: HistoryRule, *lines: Line) -> RuleOutcome:
@@ -125,10 +131,10 @@ def test_the_proof_that_a_key_is_not_linearizable_names_its_lines() -> None:
 
 
 def test_a_search_that_is_given_up_decides_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(orders, "check", lambda operations: history_check.Unknown(steps=1))
+    monkeypatch.setattr(orders, "check", lambda operations: history_check.SearchGivenUp(steps=1))
     found = judged(OLD, NEW, shows("new"))
-    assert decide(found, "linearizable") is OPEN
-    assert decide(found, "regular") is PASS
+    assert verdict_for_level(found, "linearizable") is OPEN
+    assert verdict_for_level(found, "regular") is PASS
 
 
 def test_after_long_searches_only_known_suspects_are_looked_at(
@@ -172,7 +178,7 @@ def test_after_long_searches_only_known_suspects_are_looked_at(
     ],
 )
 def test_violations_that_jepsen_found_are_found(lines: list[Line]) -> None:
-    assert decide(judged(*lines), "linearizable") is FAIL
+    assert verdict_for_level(judged(*lines), "linearizable") is FAIL
 
 
 # Values that were written several times
@@ -209,7 +215,7 @@ def test_siblings_stay_until_a_write_that_saw_them() -> None:
 
 def test_without_what_writes_saw_nothing_is_said_of_siblings() -> None:
     found = judged(OLD, NEW, siblings("new"))
-    assert decide(found, "eventual") is OPEN
+    assert verdict_for_level(found, "eventual") is OPEN
     assert found.rules[0].verdict is PASS
 
 
@@ -218,7 +224,7 @@ def test_without_what_writes_saw_nothing_is_said_of_siblings() -> None:
 
 def test_a_level_is_decided_by_its_own_rules() -> None:
     stale = judged(OLD, NEW, shows("old"), shows("new", 7), shows("new", 9))
-    assert {level: decide(stale, level) for level in LEVELS} == {
+    assert {level: verdict_for_level(stale, level) for level in LEVELS} == {
         "eventual": PASS,
         "sessions": OPEN,  # nobody read his own write
         "regular": FAIL,
@@ -228,4 +234,4 @@ def test_a_level_is_decided_by_its_own_rules() -> None:
 
 @pytest.mark.parametrize("lines", [[], [OLD, NEW], [OLD, shows(None, result="fail")]])
 def test_nothing_is_concluded_without_reads(lines: list[Line]) -> None:
-    assert {decide(judged(*lines), level) for level in LEVELS} == {OPEN}
+    assert {verdict_for_level(judged(*lines), level) for level in LEVELS} == {OPEN}

@@ -40,7 +40,7 @@ PLAIN = lines(WRITE, READ)
 
 
 @pytest.mark.parametrize(
-    ("content", "places"),
+    ("content", "positions"),
     [
         (PLAIN, ("line 1", "line 2")),
         (PLAIN.replace(b"\n", b"\r\n") + b"\r\n", ("line 1", "line 2")),
@@ -54,10 +54,10 @@ PLAIN = lines(WRITE, READ)
         (b"", ()),
     ],
 )
-def test_a_file_is_read_however_it_was_saved(content: bytes, places: tuple[str, ...]) -> None:
+def test_a_file_is_read_however_it_was_saved(content: bytes, positions: tuple[str, ...]) -> None:
     history = read_history(content)
-    assert history.places == places
-    assert history.operations == read_history(PLAIN).operations[: len(places)]
+    assert history.positions == positions
+    assert history.operations == read_history(PLAIN).operations[: len(positions)]
 
 
 def test_unknown_fields_are_ignored() -> None:

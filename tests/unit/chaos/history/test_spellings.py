@@ -2,8 +2,8 @@
 
 import pytest
 
-from chaos.checkers.history.instants import instant
-from chaos.checkers.history.judging import decide, judge
+from chaos.checkers.history.instants import parse_instant
+from chaos.checkers.history.judging import judge_history, verdict_for_level
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.outcomes import Verdict
 from chaos.errors import RecordingError
@@ -49,7 +49,7 @@ def history(*lines):
 
 
 def verdict(*lines):
-    return decide(judge(history(*lines)), "eventual")
+    return verdict_for_level(judge_history(history(*lines)), "eventual")
 
 
 @pytest.mark.parametrize("field", ["value", "key"])
@@ -99,9 +99,9 @@ def test_a_number_among_the_values_joins_no_keys_that_are_texts():
     ],
 )
 def test_equal_times_are_one_instant(one, other):
-    assert instant(one) == instant(other) is not None
+    assert parse_instant(one) == parse_instant(other) is not None
 
 
 @pytest.mark.parametrize("text", ["2026-11-20T24:00:01Z", "2026-11-20T25:00:00Z"])
 def test_a_time_after_the_end_of_its_day_is_none(text):
-    assert instant(text) is None
+    assert parse_instant(text) is None

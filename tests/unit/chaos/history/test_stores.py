@@ -5,14 +5,14 @@ import json
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.checkers.history.judging import LEVELS, HistoryRule, judge
+from chaos.checkers.history.judging import LEVELS, HistoryRule, judge_history
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.outcomes import Verdict
 from tests.unit.chaos.history.stores import Lagging, Line, Register, Siblings, Step, log, steps
 
 
 def broken(lines: list[Line]) -> set[str]:
-    judged = judge(read_history("\n".join(map(json.dumps, lines)).encode()))
+    judged = judge_history(read_history("\n".join(map(json.dumps, lines)).encode()))
     return {outcome.rule for outcome in judged.rules if outcome.verdict is Verdict.FAIL}
 
 

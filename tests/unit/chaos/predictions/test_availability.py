@@ -5,14 +5,14 @@ import pytest
 from chaos.checkers.predictions.availability import (
     READ,
     WRITE,
-    Asked,
     Reaches,
-    all_but,
-    asked_in,
-    is_answered,
+    RequestTarget,
+    can_be_answered,
+    count_targets,
     predicted_percent,
-    reached,
-    without,
+    reach_except,
+    reach_in_trial,
+    reach_without_nodes,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
@@ -29,7 +29,11 @@ def within(*sides):
 
 def evenly(places, nodes):
     """Each key so many times, spread evenly over these nodes."""
-    return {Asked(key, node): count / len(nodes) for key, count in places.items() for node in nodes}
+    return {
+        RequestTarget(key, node): count / len(nodes)
+        for key, count in places.items()
+        for node in nodes
+    }
 
 
 def _even_ring(nodes: int, n: int) -> list[Placement]:
@@ -90,7 +94,7 @@ STRICT, SLOPPY = ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w
 def _answers(mode: ConsistencyMode, action: str, reaches: Reaches) -> str:
     """The nodes that answer a request for the object."""
     nodes = (*PRIMARY.primaries, *PRIMARY.stand_ins)
-    return " ".join(node for node in nodes if is_answered(PRIMARY, mode, action, node, reaches))
+    return " ".join(node for node in nodes if can_be_answered(PRIMARY, mode, action, node, reaches))
 
 
 def test_a_quorum_of_three_needs_three_nodes_however_sloppy() -> None:
@@ -111,29 +115,29 @@ def test_stand_ins_alone_meet_a_sloppy_quorum_and_no_strict_one() -> None:
 def test_no_more_nodes_are_asked_than_there_are_replicas() -> None:
     mode = ConsistencyMode(r=3, w=3, sloppy=True, n=2)
     primary = Placement(bucket="b", key="k", primaries=("n1", "n2"), stand_ins=("n3", "n4"))
-    assert not is_answered(primary, mode, WRITE, "n1", without(()))
-    assert not is_answered(primary, mode, READ, "n1", without(()))
+    assert not can_be_answered(primary, mode, WRITE, "n1", reach_without_nodes(()))
+    assert not can_be_answered(primary, mode, READ, "n1", reach_without_nodes(()))
 
 
 def test_a_write_is_handed_on_until_a_primary_reaches_enough() -> None:
-    alone = all_but({("n1", node) for node in ("n2", "n3", "n4", "n5")})
+    alone = reach_except({("n1", node) for node in ("n2", "n3", "n4", "n5")})
     assert _answers(STRICT, WRITE, alone) == "n2 n3 n4 n5"
     assert _answers(STRICT, READ, alone) == "n2 n3 n4 n5"
-    deaf = all_but({(node, "n1") for node in ("n2", "n3", "n4", "n5")})
+    deaf = reach_except({(node, "n1") for node in ("n2", "n3", "n4", "n5")})
     assert _answers(STRICT, WRITE, deaf) == "n1 n2 n3 n4 n5"
 
 
 def test_a_partial_cut_takes_from_each_coordinator_what_it_does_not_reach() -> None:
-    reaches = all_but({("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1")})
+    reaches = reach_except({("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1")})
     assert _answers(STRICT, READ, reaches) == "n2 n3 n4 n5"
     assert _answers(STRICT, WRITE, reaches) == "n2 n3 n4 n5"
     assert _answers(SLOPPY, WRITE, reaches) == "n1 n2 n3 n4 n5"
 
 
 def test_dead_nodes_answer_nothing_and_are_not_asked() -> None:
-    assert _answers(STRICT, WRITE, without({"n1"})) == "n2 n3 n4 n5"
-    assert _answers(STRICT, READ, without({"n1", "n2"})) == ""
-    assert _answers(SLOPPY, READ, without({"n1", "n2"})) == "n3 n4 n5"
+    assert _answers(STRICT, WRITE, reach_without_nodes({"n1"})) == "n2 n3 n4 n5"
+    assert _answers(STRICT, READ, reach_without_nodes({"n1", "n2"})) == ""
+    assert _answers(SLOPPY, READ, reach_without_nodes({"n1", "n2"})) == "n3 n4 n5"
 
 
 def test_objects_weigh_as_often_as_they_were_asked_for() -> None:
@@ -145,8 +149,8 @@ def test_objects_weigh_as_often_as_they_were_asked_for() -> None:
     story.get(from_s=5, until_s=5, key="elsewhere")
     story.put("x", 5, 6, key="away")
     reaches = within(("n1", "n2"), ("n3", "n4", "n5"))
-    reads, writes = asked_in(story.operations, READ), asked_in(story.operations, WRITE)
-    assert reads[Asked(("b", "k"), "n1")] == 3
+    reads, writes = count_targets(story.operations, READ), count_targets(story.operations, WRITE)
+    assert reads[RequestTarget(("b", "k"), "n1")] == 3
     assert predicted_percent(reads, [PRIMARY, away], STRICT, READ, reaches) == 75
     assert predicted_percent(writes, [PRIMARY, away], STRICT, WRITE, reaches) == 0
     assert predicted_percent({}, [PRIMARY, away], STRICT, READ, reaches) is None
@@ -159,7 +163,7 @@ def apart(kind: CutKind, ways: frozenset[Direction], **down: str) -> set[tuple[s
     """Who does not reach whom, of all nodes."""
     faults = [fault("cut", 10.0, 20.0, *map(str, ways))]
     faults += [fault(what, 10.0, 20.0, node) for what, node in down.items()]
-    reaches = reached(Told(head={"cut": kind.value, "faults": tuple(faults)}).trial())
+    reaches = reach_in_trial(Told(head={"cut": kind.value, "faults": tuple(faults)}).trial())
     return {(a, b) for a in NODES for b in NODES if not reaches(a, b)}
 
 

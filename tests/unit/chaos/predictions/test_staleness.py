@@ -8,11 +8,11 @@ import pytest
 
 from chaos.checkers.predictions.staleness import (
     NO_TIME,
-    Reading,
+    ReadDelays,
     Seconds,
-    Visibility,
-    Writing,
-    visibility,
+    VisibilityCurve,
+    WriteDelays,
+    simulate_visibility,
 )
 
 MS = 1e-3
@@ -30,12 +30,12 @@ def _same(samples: Seconds, count: int = 3) -> Sequence[Seconds]:
     return (samples,) * count
 
 
-def _wars(r: int, w: int) -> Visibility:
+def _wars(r: int, w: int) -> VisibilityCurve:
     fast = _same(_exponential(1 * MS, 1))
     slow = _same(_exponential(10 * MS, 2))
-    return visibility(
-        Writing(there_s=slow, back_s=fast, w=w),
-        Reading(there_s=fast, back_s=fast, r=r),
+    return simulate_visibility(
+        WriteDelays(outward_s=slow, return_s=fast, w=w),
+        ReadDelays(outward_s=fast, return_s=fast, r=r),
         _rng(),
         trials=40_000,
     )
@@ -58,9 +58,9 @@ def test_the_model_agrees_with_the_known_table(r: int, w: int, chances: tuple[fl
 
 def test_one_replica_read_at_once_is_as_consistent_as_its_delay_says() -> None:
     slow = _exponential(10 * MS, 3)
-    writing = Writing(there_s=(NO_TIME, slow), back_s=(NO_TIME, slow), w=1)
-    reading = Reading(there_s=(slow, NO_TIME), back_s=(slow, NO_TIME), r=1)
-    curve = visibility(writing, reading, _rng())
+    writing = WriteDelays(outward_s=(NO_TIME, slow), return_s=(NO_TIME, slow), w=1)
+    reading = ReadDelays(outward_s=(slow, NO_TIME), return_s=(slow, NO_TIME), r=1)
+    curve = simulate_visibility(writing, reading, _rng())
     for after_ms in (0, 5, 20):
         expected = 1 - exp(-after_ms / 10)
         error = 4 * max(sqrt(expected * (1 - expected) / curve.trials), 0.002)
@@ -69,18 +69,20 @@ def test_one_replica_read_at_once_is_as_consistent_as_its_delay_says() -> None:
 
 def test_the_same_node_writes_and_reads_without_delay() -> None:
     slow = _exponential(10 * MS, 3)
-    writing = Writing(there_s=(NO_TIME, slow, slow), back_s=(NO_TIME, slow, slow), w=1)
-    reading = Reading(there_s=(NO_TIME, slow, slow), back_s=(NO_TIME, slow, slow), r=1)
-    assert visibility(writing, reading, _rng()).chance(0) == 1
+    writing = WriteDelays(outward_s=(NO_TIME, slow, slow), return_s=(NO_TIME, slow, slow), w=1)
+    reading = ReadDelays(outward_s=(NO_TIME, slow, slow), return_s=(NO_TIME, slow, slow), r=1)
+    assert simulate_visibility(writing, reading, _rng()).chance(0) == 1
 
 
 def test_the_way_of_answer_and_question_is_time_gained() -> None:
     slow = np.full(1, 10 * MS)
-    writing = Writing(there_s=(NO_TIME, slow), back_s=(NO_TIME, slow), w=1, answer_s=np.full(1, MS))
-    reading = Reading(
-        there_s=(slow, NO_TIME), back_s=(slow, NO_TIME), r=1, asking_s=np.full(1, 2 * MS)
+    writing = WriteDelays(
+        outward_s=(NO_TIME, slow), return_s=(NO_TIME, slow), w=1, to_client_s=np.full(1, MS)
     )
-    curve = visibility(writing, reading, _rng(), trials=10)
+    reading = ReadDelays(
+        outward_s=(slow, NO_TIME), return_s=(slow, NO_TIME), r=1, from_client_s=np.full(1, 2 * MS)
+    )
+    curve = simulate_visibility(writing, reading, _rng(), trials=10)
     assert curve.chance(6.9 * MS) == 0
     assert curve.chance(7.1 * MS) == 1
 

@@ -8,8 +8,8 @@ from chaos.checkers.findings import (
     CapDot,
     Findings,
     Judgement,
-    Lanes,
     Measurement,
+    RequestDiagram,
     StalenessCurve,
     StalenessPoint,
     Table,
@@ -32,7 +32,7 @@ from chaos.checkers.recordings.recording import (
     TrialHead,
 )
 from chaos.checkers.recordings.values import TaggedValue
-from chaos.report.notes import Notes
+from chaos.report.notes import Anomalies
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 SIDES = {"A": ("n1", "n2"), "B": ("n3", "n4", "n5")}
@@ -56,7 +56,7 @@ _ANSWERED = {
 
 def recording_of(
     trials: Sequence[str] = ("refuse",), *, rate: float = 300, seed: int = 7
-) -> tuple[Recording, dict[str, Notes]]:
+) -> tuple[Recording, dict[str, Anomalies]]:
     """A run with such trials, and what checkers would note of its operations."""
     rng = random.Random(seed)
     made = tuple(trial_of(name, rng, rate) for name in trials)
@@ -90,13 +90,15 @@ def trial_of(name: str, rng: random.Random, rate: float) -> Trial:
         faults=(
             RecordedFault(
                 kind="cut",
-                said=f"n1 n2 | n3 n4 n5, {name}",
+                description=f"n1 n2 | n3 n4 n5, {name}",
                 targets=tuple(f"{a}->{b}" for a in NODES for b in NODES if _apart(a, b)),
                 began=TimeBounds(from_s=CUT_S, until_s=CUT_S + 0.02),
                 ended=TimeBounds(from_s=HEALED_S - 0.01, until_s=HEALED_S),
             ),
         ),
-        probes=(Probe(name="leak", passed=True, said="all links cut: no node heard another"),),
+        probes=(
+            Probe(name="leak", passed=True, description="all links cut: no node heard another"),
+        ),
         converged_after_s=2.2,
         hints={"stored": 412, "delivered": 409, "superseded": 3, "expired": 0, "held": 0},
         settings={"heartbeat_interval_s": 0.25},
@@ -180,11 +182,11 @@ def _samples(rng: random.Random) -> tuple[Sample, ...]:
     return tuple(made)
 
 
-def _notes(trial: Trial, rng: random.Random) -> Notes:
+def _notes(trial: Trial, rng: random.Random) -> Anomalies:
     during = [one for one in trial.operations if CUT_S < one.invoked_s < HEALED_S + 1]
     read = [one for one in during if one.shown is not None and "1/1" in one.mode]
     written = [one for one in during if one.is_write and one.outcome is Outcome.OK]
-    return Notes(
+    return Anomalies(
         stale=frozenset(one.index for one in read if rng.random() < 0.3),
         lost=frozenset(one.index for one in written if rng.random() < 0.01),
     )
@@ -314,9 +316,9 @@ def _curve(mode: str, start: float, rng: random.Random) -> StalenessCurve:
     return StalenessCurve(mode=mode, points=tuple(points))
 
 
-def _lanes(trial: str) -> Lanes:
+def _lanes(trial: str) -> RequestDiagram:
     chosen = tuple(range(1500, 1524))
-    return Lanes(
+    return RequestDiagram(
         trial=trial,
         title="A read shows what an earlier read knew to be replaced",
         description="Read from left to right: #1507 shows a new value, and #1512, begun after that"

@@ -10,16 +10,16 @@ from matplotlib.lines import Line2D
 from matplotlib.text import Text
 from matplotlib.transforms import Bbox
 
-from chaos.checkers.findings import CapDot, Lanes, StalenessPoint
+from chaos.checkers.findings import CapDot, RequestDiagram, StalenessPoint
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial, TrialEvent
-from chaos.report.charts.availability import availability
-from chaos.report.charts.cap_map import cap_map
-from chaos.report.charts.lanes import label_of, lanes
-from chaos.report.charts.staleness import interval
-from chaos.report.charts.timeline import timeline
-from chaos.report.notes import NO_NOTES, Notes
-from chaos.report.style import ANSWERED, Chart, rules
-from chaos.report.times import Span, bins_of, during, fault_spans, sides_of
+from chaos.report.charts.availability import draw_availability
+from chaos.report.charts.cap_map import draw_cap_map
+from chaos.report.charts.lanes import draw_lanes, label_request
+from chaos.report.charts.staleness import confidence_interval
+from chaos.report.charts.timeline import draw_timeline
+from chaos.report.notes import NO_ANOMALIES, Anomalies
+from chaos.report.style import ANSWERED, Chart, chart_style
+from chaos.report.times import Span, choose_windows, fault_spans, make_bins, sides_of
 from tests.unit.chaos.report.synthetic import MODES, cap_dots, judgement_of, recording_of
 
 RECORDING, NOTES = recording_of(rate=60)
@@ -28,7 +28,7 @@ RECORDING, NOTES = recording_of(rate=60)
 
 @pytest.fixture(autouse=True)
 def _looks() -> Iterator[None]:
-    with rules():
+    with chart_style():
         yield
 
 
@@ -58,7 +58,7 @@ def overlapping(found: list[tuple[str, Bbox]]) -> list[tuple[str, str]]:
 def fault(kind: str, from_s: float, until_s: float | None) -> RecordedFault:
     ended = None if until_s is None else TimeBounds(from_s=until_s, until_s=until_s)
     began = TimeBounds(from_s=from_s, until_s=from_s)
-    return RecordedFault(kind=kind, said=kind, targets=("n1",), began=began, ended=ended)
+    return RecordedFault(kind=kind, description=kind, targets=("n1",), began=began, ended=ended)
 
 
 def with_faults(*faults: RecordedFault, marks: tuple[TrialEvent, ...] = ()) -> Trial:
@@ -67,7 +67,7 @@ def with_faults(*faults: RecordedFault, marks: tuple[TrialEvent, ...] = ()) -> T
 
 
 def test_a_timeline_has_a_row_for_each_side_and_each_thing_looked_at() -> None:
-    assert titles(timeline(TRIAL, NOTES["refuse"])) == [
+    assert titles(draw_timeline(TRIAL, NOTES["refuse"])) == [
         "",
         "Latency, side A (n1 n2)",
         "Latency, side B (n3 n4 n5)",
@@ -83,10 +83,10 @@ def test_a_timeline_has_a_row_for_each_side_and_each_thing_looked_at() -> None:
 
 
 def test_what_nobody_looked_for_is_left_out() -> None:
-    assert not any("Stale" in title for title in titles(timeline(TRIAL, NO_NOTES)))
+    assert not any("Stale" in title for title in titles(draw_timeline(TRIAL, NO_ANOMALIES)))
     unseen = msgspec.structs.replace(TRIAL, samples=())
-    assert not any("Hints" in title for title in titles(timeline(unseen, NO_NOTES)))
-    assert not any("silent" in title for title in titles(timeline(unseen, NO_NOTES)))
+    assert not any("Hints" in title for title in titles(draw_timeline(unseen, NO_ANOMALIES)))
+    assert not any("silent" in title for title in titles(draw_timeline(unseen, NO_ANOMALIES)))
 
 
 def test_faults_that_overlap_are_one_span_and_an_open_one_lasts_to_the_end() -> None:
@@ -98,13 +98,13 @@ def test_faults_that_overlap_are_one_span_and_an_open_one_lasts_to_the_end() -> 
 
 def test_the_window_of_a_fault_begins_when_the_nodes_know() -> None:
     trial = with_faults(fault("cut", 2, 9), marks=(TrialEvent(name="settled", at_s=3.5),))
-    assert during(trial).spans == (Span(3.5, 9),)
+    assert choose_windows(trial).spans == (Span(3.5, 9),)
 
 
 def test_between_faults_nothing_is_counted_as_during_them() -> None:
     marks = (TrialEvent(name="settled", at_s=3.5),)
-    counted_in = during(with_faults(fault("kill", 2, 4), fault("kill", 8, 9), marks=marks))
-    assert [counted_in.holds(at_s) for at_s in (1, 3, 6, 8.5, 10)] == [
+    counted_in = choose_windows(with_faults(fault("kill", 2, 4), fault("kill", 8, 9), marks=marks))
+    assert [counted_in.contains(at_s) for at_s in (1, 3, 6, 8.5, 10)] == [
         False,
         True,
         False,
@@ -115,7 +115,7 @@ def test_between_faults_nothing_is_counted_as_during_them() -> None:
 
 @pytest.mark.parametrize("duration_s", [0.0, 0.05, 1.0, 20.0, 61.0, 600.0, 100_000.0])
 def test_bins_cover_a_trial_and_hold_instants_outside_of_it(duration_s: float) -> None:
-    bins = bins_of(duration_s)
+    bins = make_bins(duration_s)
     assert bins.until_s >= duration_s
     assert [bins.index(-1), bins.index(10 * duration_s + 1)] == [0, bins.count - 1]
 
@@ -127,7 +127,7 @@ def test_many_sides_are_drawn_as_one() -> None:
 
 def test_flapping_faults_share_a_lane() -> None:
     flaps = [fault("cut", at, at + 0.5) for at in range(1, 19)]
-    chart = timeline(with_faults(*flaps), NO_NOTES)
+    chart = draw_timeline(with_faults(*flaps), NO_ANOMALIES)
     assert chart is not None
     [row] = [axes for axes in chart.figure.axes if not axes.get_title(loc="left")]
     assert [text.get_text() for text in row.texts] == ["cut: cut (18 times)"]
@@ -144,7 +144,7 @@ def cap_columns(chart: Chart) -> dict[float, list[Line2D]]:
 
 def test_the_cap_map_has_a_column_for_each_cost_with_a_mark_for_each_mode_and_fault() -> None:
     dots = cap_dots(random.Random(5))
-    chart = cap_map(dots)
+    chart = draw_cap_map(dots)
     assert chart is not None
     broken = [dot for dot in dots if dot.fault != "none"]
     costs = [[getattr(dot, name) for dot in broken] for name in ("unavailable", "stale", "lost")]
@@ -158,7 +158,7 @@ def test_on_the_cap_map_a_quorum_is_a_row_and_siblings_are_another_shape_than_lw
         for quorum in ("strict 2/2", "sloppy 2/2")
         for conflicts in ("", " lww")
     ]
-    chart = cap_map(near)
+    chart = draw_cap_map(near)
     assert chart is not None
     names = [label.get_text() for axes in chart.figure.axes for label in axes.get_yticklabels()]
     assert sorted(filter(None, names)) == ["sloppy 2/2", "strict 2/2"]
@@ -176,7 +176,7 @@ def test_no_words_on_the_cap_map_cover_each_other(percent: float) -> None:
         for r in (1, 2, 3)
         for end in ("", " lww")
     ]
-    chart = cap_map(
+    chart = draw_cap_map(
         [
             CapDot(mode=mode, fault=fault, unavailable=percent, stale=percent, lost=percent)
             for fault in ("none", "split", "kill")
@@ -193,17 +193,21 @@ def test_no_words_on_the_cap_map_cover_each_other(percent: float) -> None:
 
 
 def test_labels_in_lanes_do_not_cover_each_other() -> None:
-    shown = Lanes(trial="refuse", title="", description="", operations=tuple(range(300, 330)))
-    chart = lanes(TRIAL, shown, 1)
+    shown = RequestDiagram(
+        trial="refuse", title="", description="", operations=tuple(range(300, 330))
+    )
+    chart = draw_lanes(TRIAL, shown, 1)
     assert chart is not None
-    found = boxes(chart, [label_of(one) for one in TRIAL.operations[300:330]])
+    found = boxes(chart, [label_request(one) for one in TRIAL.operations[300:330]])
     assert len(found) == 30
     assert not overlapping(found)
 
 
 def test_lanes_of_operations_that_are_not_there_are_no_picture() -> None:
     assert (
-        lanes(TRIAL, Lanes(trial="refuse", title="", description="", operations=(10**6,)), 1)
+        draw_lanes(
+            TRIAL, RequestDiagram(trial="refuse", title="", description="", operations=(10**6,)), 1
+        )
         is None
     )
 
@@ -211,25 +215,28 @@ def test_lanes_of_operations_that_are_not_there_are_no_picture() -> None:
 def test_lanes_of_one_moment_are_drawn() -> None:
     one = msgspec.structs.replace(TRIAL.operations[0], invoked_s=1.0, returned_s=1.0)
     trial = msgspec.structs.replace(TRIAL, operations=(one,))
-    assert lanes(trial, Lanes(trial="t", title="", description="", operations=(0,)), 1) is not None
+    assert (
+        draw_lanes(trial, RequestDiagram(trial="t", title="", description="", operations=(0,)), 1)
+        is not None
+    )
 
 
 def test_shares_that_are_off_are_framed_and_counted() -> None:
     found = judgement_of(RECORDING).findings.availability
-    chart = availability(found)
+    chart = draw_availability(found)
     assert chart is not None
-    assert chart.said.startswith("2 of 20 ")
+    assert chart.description.startswith("2 of 20 ")
     [axes] = chart.figure.axes
     assert sum(text.get_text().endswith("✘") for text in axes.texts) == 2
-    held = [one for one in found if one.holds]
-    calm = availability(held)
+    held = [one for one in found if one.is_as_predicted]
+    calm = draw_availability(held)
     assert calm is not None
-    assert calm.said.startswith("All 18 ")
+    assert calm.description.startswith("All 18 ")
 
 
 def silent_links(trial):
     """For each link that fell silent, whether it carried replies between each two samples."""
-    axes = timeline(trial, NO_NOTES).figure.axes[-1]
+    axes = draw_timeline(trial, NO_ANOMALIES).figure.axes[-1]
     names = [label.get_text() for label in axes.get_yticklabels()]
     return dict(zip(names, axes.collections[0].get_array() > 0, strict=True))
 
@@ -250,7 +257,7 @@ def test_the_links_across_a_split_are_shown_as_silent_and_one_byte_that_leaks_is
 
 def test_lost_writes_are_drawn_when_they_were_sent():
     write = TRIAL.operations[500]
-    chart = timeline(TRIAL, Notes(lost=frozenset({write.index})))
+    chart = draw_timeline(TRIAL, Anomalies(lost=frozenset({write.index})))
     [axes] = [one for one in chart.figure.axes if "lost" in one.get_title(loc="left")]
     [curve] = [line for line in axes.lines if line.get_drawstyle() == "steps-post"]
     [at_s] = [at_s for at_s, rate in curve.get_xydata() if rate]
@@ -260,19 +267,24 @@ def test_lost_writes_are_drawn_when_they_were_sent():
 def test_the_timeline_tells_how_long_the_repair_took():
     healed, equal = TrialEvent(name="healed", at_s=9), TrialEvent(name="converged", at_s=11.5)
     for marks, said in (((healed, equal), "2.5 s after"), ((healed,), "never")):
-        assert said in timeline(with_faults(fault("cut", 2, 9), marks=marks), NO_NOTES).said
+        assert (
+            said
+            in draw_timeline(with_faults(fault("cut", 2, 9), marks=marks), NO_ANOMALIES).description
+        )
 
 
 def test_the_interval_of_a_share_is_wide_of_few_reads_and_never_above_all() -> None:
-    few = interval(StalenessPoint(after_ms=1, measured=100, predicted=100, reads=10))
-    many = interval(StalenessPoint(after_ms=1, measured=100, predicted=100, reads=10_000))
+    few = confidence_interval(StalenessPoint(after_ms=1, measured=100, predicted=100, reads=10))
+    many = confidence_interval(
+        StalenessPoint(after_ms=1, measured=100, predicted=100, reads=10_000)
+    )
     assert few[0] < 80 < many[0]
     assert few[1] <= 100
     assert many[1] <= 100
 
 
 def test_every_mode_has_its_strip() -> None:
-    chart = timeline(TRIAL, NO_NOTES)
+    chart = draw_timeline(TRIAL, NO_ANOMALIES)
     assert chart is not None
     row = next(
         axes for axes in chart.figure.axes if axes.get_title(loc="left").startswith("Answered")

@@ -3,14 +3,14 @@
 from msgspec.structs import replace
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_on
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_of_run
 from chaos.checkers.recordings.recording import HeldValue
 from chaos.checkers.rules import convergence, integrity, lost_writes, quorum_intersection
-from chaos.checkers.rules.standard import standard
-from chaos.report.counterexample import counterexamples
+from chaos.checkers.rules.standard import check_standard_rules
+from chaos.report.counterexample import find_counterexamples
 from chaos.report.gallery import Gallery
-from chaos.report.page import page_of
-from chaos.report.words import banner
+from chaos.report.page import render_page
+from chaos.report.words import explain_verdict
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 from tests.unit.chaos.report.test_terminal import printed
@@ -21,7 +21,7 @@ RECORDING, _ = recording_of(rate=5)
 def judged(told, *checks):
     trial = told.trial()
     rules = tuple(check(trial) for check in checks)
-    judgement = judgement_of(RECORDING, verdict_on(rules))
+    judgement = judgement_of(RECORDING, verdict_of_run(rules))
     return replace(RECORDING, trials=(trial,)), replace(judgement, findings=Findings(rules=rules))
 
 
@@ -36,7 +36,7 @@ def stale_read():
 
 
 def test_a_stale_read_is_told_with_key_node_answer_write_and_faults():
-    [one] = counterexamples(*judged(stale_read(), quorum_intersection.check))
+    [one] = find_counterexamples(*judged(stale_read(), quorum_intersection.check))
     assert "b/k62" in one.facts["key"]
     assert "n4" in one.facts["node"]
     assert one.facts["answer"].startswith("404")
@@ -52,7 +52,7 @@ def test_a_stale_read_is_told_with_key_node_answer_write_and_faults():
 def test_a_lost_write_is_told_with_the_crash_that_followed_it():
     told = Told(head={"faults": tuple(fault("kill", 2.107, 4.0, n) for n in ("n1", "n2", "n3"))})
     told.write("x", at=(2.0, 2.1))
-    [one] = counterexamples(*judged(told, lost_writes.check))
+    [one] = find_counterexamples(*judged(told, lost_writes.check))
     assert "7 ms later: kill of n1; kill of n2; kill of n3" in "".join(one.facts.values())
     assert one.facts["held in the end"] == "n1 n2 n3: nothing"
 
@@ -61,7 +61,7 @@ def test_a_crash_in_the_middle_of_a_request_was_not_in_force_when_it_was_sent():
     told = Told(head={"faults": (fault("kill", 2.05, 4.0, "n1"),)})
     told.write("x", at=(2.0, 2.1))
     told.write("y", key="other", at=(1.9, 2.0))
-    [one] = counterexamples(*judged(told, lost_writes.check))
+    [one] = find_counterexamples(*judged(told, lost_writes.check))
     assert one.facts["the cluster at this request"].startswith(
         "No fault was in force. During the request"
     )
@@ -71,7 +71,7 @@ def test_a_crash_in_the_middle_of_a_request_was_not_in_force_when_it_was_sent():
 def test_a_fault_that_is_in_force_is_not_told_as_ended_with_others():
     told = Told(head={"faults": (fault("kill", 1.0, 1.9, "n2"), fault("kill", 1.0, 2.1, "n1"))})
     told.write("x", at=(2.0, 2.05))
-    [one] = counterexamples(*judged(told, lost_writes.check))
+    [one] = find_counterexamples(*judged(told, lost_writes.check))
     assert "In force: kill of n1." in one.facts["the cluster at this request"]
     assert "earlier: end of" not in one.facts["the cluster at this request"]
 
@@ -81,7 +81,7 @@ def test_a_breach_that_no_request_shows_is_told_at_the_time_when_it_was_found():
         breach = Breach("a copy is gone", place=("b", "k62"), node="n3", at_s=5.0)
         return Rule("copies stay").judge(trial, breaches=[breach])
 
-    [one] = counterexamples(*judged(stale_read(), found_in_the_move))
+    [one] = find_counterexamples(*judged(stale_read(), found_in_the_move))
     assert "request" not in one.facts
     assert "#0" in one.facts["earlier write"]
     assert "In force: pause of n2" in one.facts["the cluster at the breach"]
@@ -96,8 +96,8 @@ def test_a_damaged_value_comes_before_the_loss_that_it_looks_like_and_names_its_
     told.read(damaged, at=(3.0, 3.1))
     told.ends(damaged)
     recording, judgement = judged(told)
-    findings = Findings(rules=standard(recording.trials[0]))
-    first, *others = counterexamples(recording, replace(judgement, findings=findings))
+    findings = Findings(rules=check_standard_rules(recording.trials[0]))
+    first, *others = find_counterexamples(recording, replace(judgement, findings=findings))
     assert first.rule == integrity.RULE.name
     assert lost_writes.RULE.name in {one.rule for one in others}
     assert "In force: kill of n2" in first.facts["the cluster at the earlier write"]
@@ -108,14 +108,14 @@ def test_replicas_that_differ_name_the_odd_node_and_what_differs():
     write = told.write("x")
     told.ends(write)
     told.ends(HeldValue(text=write.written, modified_at_ms=5), on=["n2"])
-    [one] = counterexamples(*judged(told, convergence.check))
+    [one] = find_counterexamples(*judged(told, convergence.check))
     assert one.facts["node"] == "n2"
     assert "metadata" in one.facts["held in the end"]
 
 
 def test_page_and_terminal_name_the_rule_in_the_banner_and_show_the_case():
     recording, judgement = judged(stale_read(), lost_writes.check, quorum_intersection.check)
-    page = page_of(recording, judgement, Gallery(of_run=(), by_trial={}))
+    page = render_page(recording, judgement, Gallery(run_charts=(), by_trial={}))
     [line] = [line for line in page.splitlines() if 'class="verdict' in line]
     assert "strict quorums" in line
     assert lost_writes.RULE.name not in line
@@ -131,5 +131,5 @@ def test_the_banner_leaves_out_a_failure_that_a_spoiled_trial_explains():
         RuleOutcome(rule="quick", verdict=Verdict.FAIL, remark="", trial="t"),
         RuleOutcome(rule="kept", verdict=Verdict.FAIL, remark="", trial="t", is_safety=True),
     )
-    assert banner(Verdict.FAIL, rules) == "Broken: “kept”."
-    assert "“sent”" in banner(Verdict.INVALID, rules[:2])
+    assert explain_verdict(Verdict.FAIL, rules) == "Broken: “kept”."
+    assert "“sent”" in explain_verdict(Verdict.INVALID, rules[:2])

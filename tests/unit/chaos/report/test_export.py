@@ -8,7 +8,7 @@ import pytest
 
 from chaos.checkers.findings import Availability, Findings, Judgement, Measurement, observe
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict
-from chaos.report.export import junit_of, summary_of
+from chaos.report.export import encode_junit, encode_summary
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 
 RECORDING, _ = recording_of(rate=5)
@@ -44,7 +44,7 @@ def judged(verdict: Verdict, *rules: RuleOutcome, measured: float = 41.0) -> Jud
 
 
 def suite_of(judgement: Judgement) -> ElementTree.Element:
-    return ElementTree.fromstring(junit_of(judgement))
+    return ElementTree.fromstring(encode_junit(judgement))
 
 
 def counts(suite: ElementTree.Element) -> tuple[int, ...]:
@@ -99,7 +99,7 @@ def test_what_xml_cannot_hold_does_not_break_the_file() -> None:
 
 def test_the_summary_is_the_judgement() -> None:
     judgement = judgement_of(RECORDING)
-    decoded = msgspec.json.decode(summary_of(judgement), type=Judgement)
+    decoded = msgspec.json.decode(encode_summary(judgement), type=Judgement)
     assert json.loads(msgspec.json.encode(decoded)) == json.loads(msgspec.json.encode(judgement))
 
 
@@ -107,7 +107,7 @@ def test_the_summary_has_the_words_and_names_that_programs_read():
     broken = Rule("kept", "write").judge(None, 2, breaches=[Breach("#7 is gone")])
     judgement = judgement_of(RECORDING)
     findings = msgspec.structs.replace(judgement.findings, rules=(broken,))
-    found = json.loads(summary_of(msgspec.structs.replace(judgement, findings=findings)))[
+    found = json.loads(encode_summary(msgspec.structs.replace(judgement, findings=findings)))[
         "findings"
     ]
     [rule], figure, [table] = found["rules"], found["figures"][0], found["tables"]

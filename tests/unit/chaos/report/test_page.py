@@ -12,11 +12,11 @@ from chaos.checkers.findings import Findings, Judgement, observe
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Operation, Recording, Trial, TrialHead
 from chaos.errors import RecordingError
-from chaos.report.build import build
-from chaos.report.gallery import gallery_of
-from chaos.report.notes import Notes
-from chaos.report.page import page_of
-from chaos.report.style import rules
+from chaos.report.build import build_report
+from chaos.report.gallery import draw_gallery
+from chaos.report.notes import Anomalies
+from chaos.report.page import render_page
+from chaos.report.style import chart_style
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 
 pytestmark = pytest.mark.slow  # drawing the charts of one page takes seconds
@@ -28,7 +28,7 @@ RAW = '<script>alert("1")</script>$x_{1}$\x1b[31m\x00\U0001f600'
 def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
     recording, notes = recording_of(rate=500)
     directory = tmp_path_factory.mktemp("run")
-    build(recording, judgement_of(recording), directory, notes)
+    build_report(recording, judgement_of(recording), directory, notes)
     return directory
 
 
@@ -38,10 +38,10 @@ def page(built: Path) -> str:
 
 
 def page_alone(
-    recording: Recording, judgement: Judgement, notes: Mapping[str, Notes] | None = None
+    recording: Recording, judgement: Judgement, notes: Mapping[str, Anomalies] | None = None
 ) -> str:
-    with rules():
-        return page_of(recording, judgement, gallery_of(recording, judgement, notes or {}))
+    with chart_style():
+        return render_page(recording, judgement, draw_gallery(recording, judgement, notes or {}))
 
 
 def nothing_found(recording: Recording, verdict: Verdict) -> Judgement:
@@ -194,7 +194,7 @@ def test_what_came_over_the_wire_is_shown_and_not_obeyed(tmp_path: Path) -> None
     shown = msgspec.structs.replace(shown, title=RAW, operations=tuple(range(20)), highlight=(3,))
     found = Findings(observations=(observe("{raw}", raw=RAW),), lanes=(shown,))
     judgement = msgspec.structs.replace(judgement, findings=found, hypothesis=RAW)
-    page = build(recording, judgement, tmp_path, notes).read_text()
+    page = build_report(recording, judgement, tmp_path, notes).read_text()
     assert "script" not in tags_of(page).names
     assert "&lt;script&gt;" in page
     assert "\x1b" not in page
@@ -217,7 +217,7 @@ def test_a_run_of_which_nothing_is_left_still_has_a_page(tmp_path: Path) -> None
     empty = Trial(head=TrialHead(name="t", title="nothing", duration_s=0, nodes=(), modes=()))
     for trials in ((), (empty,)):
         left = msgspec.structs.replace(recording, trials=trials)
-        path = build(left, nothing_found(left, Verdict.INVALID), tmp_path)
+        path = build_report(left, nothing_found(left, Verdict.INVALID), tmp_path)
         page = path.read_text()
         assert "⚠ INVALID" in page
         assert "No rule was checked." in page
@@ -240,12 +240,12 @@ def test_a_place_that_cannot_be_written_to_is_named(tmp_path: Path) -> None:
     recording = without_pictures(recording_of(rate=5)[0])
     (tmp_path / "file").write_text("")
     with pytest.raises(RecordingError, match="cannot write"):
-        build(recording, nothing_found(recording, Verdict.PASS), tmp_path / "file")
+        build_report(recording, nothing_found(recording, Verdict.PASS), tmp_path / "file")
 
 
 def test_each_picture_carries_the_verdict(tmp_path: Path) -> None:
     recording, _ = recording_of(rate=5)
     for verdict in (Verdict.PASS, Verdict.INVALID):
-        build(recording, nothing_found(recording, verdict), tmp_path / verdict)
+        build_report(recording, nothing_found(recording, verdict), tmp_path / verdict)
     pictures = [path.read_bytes() for path in tmp_path.glob("*/charts/*.png")]
     assert len({*pictures}) == len(pictures) > 0

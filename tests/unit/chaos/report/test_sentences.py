@@ -6,7 +6,7 @@ from chaos.checkers.findings import Measurement, collect_findings, observe
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
-from chaos.experiments.measurements.availability import availability
+from chaos.experiments.measurements.availability import measure_availability
 from chaos.report.sentences import (
     describe_availability,
     describe_comparison,
@@ -80,7 +80,7 @@ def test_words_tell_the_worst_of_a_mode_and_no_average() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN)
     cut.asks("B", GET, KNOWN, answered=False)
-    words = describe_availability(availability([cut.trial()]))
+    words = describe_availability(measure_availability([cut.trial()]))
     assert "on side A, all requests were answered with strict 2/2" in words
     assert "On side B, the lowest share answered was 0 % of reads with strict 2/2" in words
 
@@ -89,7 +89,7 @@ def test_words_name_the_greatest_distance_from_a_prediction() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN[:9])
     cut.asks("A", GET, KNOWN[9:], answered=False)
-    assert "10.0 percentage points" in describe_availability(availability([cut.trial()]))
+    assert "10.0 percentage points" in describe_availability(measure_availability([cut.trial()]))
 
 
 def test_words_say_if_nothing_was_measured() -> None:

@@ -10,7 +10,7 @@ from rich.console import Console
 from chaos.checkers.findings import Findings, Judgement
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Recording
-from chaos.report.terminal import show
+from chaos.report.terminal import show_judgement
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 
 PAGE = Path("/runs/half-split/7/report.html")
@@ -19,7 +19,7 @@ PAGE = Path("/runs/half-split/7/report.html")
 def printed(recording: Recording, judgement: Judgement, *, terminal: bool = False) -> list[str]:
     out = io.StringIO()
     console = Console(file=out, width=80, force_terminal=terminal, color_system=None)
-    show(console, recording, judgement, PAGE)
+    show_judgement(console, recording, judgement, PAGE)
     return out.getvalue().splitlines()
 
 

@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 from chaos.checkers.recordings.recording import Action, HeldValue, Operation, Outcome, ReplicaState
 from chaos.checkers.recordings.values import TaggedValue
 from chaos.workloads.elements import (
-    Loss,
+    LostElement,
     cart_outcome,
-    changes,
-    elements,
-    held,
-    payload,
+    decode_elements,
+    encode_elements,
+    find_changes,
     set_outcome,
+    values_on_primaries,
 )
 
 OK, FAIL, INFO = Outcome.OK, Outcome.FAIL, Outcome.INFO
@@ -69,17 +69,19 @@ class Story:
 
 
 def value(items: str, number: int = 1) -> str:
-    return str(TaggedValue(key="k", client="c1", number=number, payload=payload(items.split())))
+    return str(
+        TaggedValue(key="k", client="c1", number=number, payload=encode_elements(items.split()))
+    )
 
 
 @given(st.lists(st.frozensets(st.integers(0, 99).map(str)), max_size=4))
 def test_siblings_are_one_set(sets: list[frozenset[str]]) -> None:
     texts = [value(" ".join(members), number) for number, members in enumerate(sets)]
-    assert elements(texts) == frozenset().union(*sets)
+    assert decode_elements(texts) == frozenset().union(*sets)
 
 
 def test_a_value_that_is_not_whole_carries_nothing() -> None:
-    assert elements([value("1 2")[:-1], "rubbish", value("3")]) == {"3"}
+    assert decode_elements([value("1 2")[:-1], "rubbish", value("3")]) == {"3"}
 
 
 def test_what_homes_hold_is_what_is_there_and_tombstones_and_others_are_not() -> None:
@@ -96,7 +98,7 @@ def test_what_homes_hold_is_what_is_there_and_tombstones_and_others_are_not() ->
         state("k", "", deleted=True),
         state("l", "d"),
     ]
-    assert held(states, "b", "k") == {"a", "b"}
+    assert values_on_primaries(states, "b", "k") == {"a", "b"}
 
 
 def test_a_change_is_told_from_what_the_write_was_based_on() -> None:
@@ -105,7 +107,7 @@ def test_a_change_is_told_from_what_the_write_was_based_on() -> None:
     second = story.write("2")
     read = story.read(first, second)
     story.write("1 3", based_on=read)
-    *_, change = changes(story.operations)
+    *_, change = find_changes(story.operations)
     assert change.added == {"3"}
     assert change.removed == {"2"}
 
@@ -132,7 +134,7 @@ def test_a_lost_addition_is_told_with_who_missed_it_and_what_hid_it() -> None:
     story.read(last)
     outcome = set_outcome(story.operations, [last])
     assert outcome.lost == {"2"}
-    assert outcome.losses == (Loss(element="2", write=3, missed_by=6, hidden_by=4),)
+    assert outcome.losses == (LostElement(element="2", write=3, missed_by=6, hidden_by=4),)
     assert round(outcome.lost_percent, 1) == 33.3
 
 
@@ -140,7 +142,7 @@ def test_a_loss_that_nobody_read_is_a_loss() -> None:
     story = Story()
     story.write("1")
     outcome = set_outcome(story.operations, [])
-    assert outcome.losses == (Loss(element="1", write=0),)
+    assert outcome.losses == (LostElement(element="1", write=0),)
 
 
 def test_what_nobody_was_told_of_is_neither_lost_nor_acknowledged() -> None:

@@ -9,10 +9,10 @@ import pytest
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Placement
 from chaos.errors import SettingError
-from chaos.workloads.clients.lab_client import History, LabClient, Target
-from chaos.workloads.races import READS_AFTER, Races
-from chaos.workloads.timed_reads import Looks, lag_note
-from chaos.workloads.traced import Traced, took_s
+from chaos.workloads.clients.lab_client import LabClient, RequestLog, Target
+from chaos.workloads.races import READS_AFTER, ReadWriteRaces
+from chaos.workloads.timed_reads import TimedReads, format_lag_note
+from chaos.workloads.traced import TracedRequests, parse_replica_times_s
 from chaos.workloads.workload import PRELOAD
 from tests.unit.chaos.little_store import little_store
 
@@ -21,12 +21,12 @@ NODES = ("n1", "n2", "n3", "n4")
 
 
 @pytest.fixture
-def history() -> History:
-    return History(itertools.count(0.0, 0.001).__next__)
+def history() -> RequestLog:
+    return RequestLog(itertools.count(0.0, 0.001).__next__)
 
 
 @pytest.fixture
-async def clients(history: History) -> AsyncIterator[dict[str, LabClient]]:
+async def clients(history: RequestLog) -> AsyncIterator[dict[str, LabClient]]:
     async with little_store() as store:
         urls = dict.fromkeys(NODES, store.url)
         async with (
@@ -44,16 +44,16 @@ def placed(bucket: str, primaries: dict[str, tuple[str, ...]]) -> dict[tuple[str
     }
 
 
-def of(history: History, action: Action) -> list[Operation]:
+def of(history: RequestLog, action: Action) -> list[Operation]:
     return [o for o in history.operations() if o.action is action and o.note != PRELOAD]
 
 
 async def test_a_race_is_one_write_and_reads_of_the_other_homes(
-    clients: dict[str, LabClient], history: History
+    clients: dict[str, LabClient], history: RequestLog
 ) -> None:
-    races = Races(MODE, readers=("r1", "r2"), written_at="n2", keys=2)
+    races = ReadWriteRaces(MODE, readers=("r1", "r2"), written_at="n2", keys=2)
     await races.prepare(clients)
-    races.locate(placed(races.bucket, {"k0": ("n1", "n2", "n3"), "k1": ("n1", "n3", "n4")}))
+    races.set_placements(placed(races.bucket, {"k0": ("n1", "n2", "n3"), "k1": ("n1", "n3", "n4")}))
     for _ in range(3):
         await races.step(clients["w"], Random(1), 0.0)
     [write] = of(history, Action.PUT)
@@ -69,37 +69,37 @@ async def test_a_race_is_one_write_and_reads_of_the_other_homes(
 
 
 async def test_a_race_without_a_place_to_be_run_is_refused(clients: dict[str, LabClient]) -> None:
-    races = Races(MODE, readers=("r1", "r2"), written_at="n2", keys=1)
+    races = ReadWriteRaces(MODE, readers=("r1", "r2"), written_at="n2", keys=1)
     await races.prepare(clients)
     with pytest.raises(SettingError):
-        races.locate(placed(races.bucket, {"k0": ("n1", "n3", "n4")}))
+        races.set_placements(placed(races.bucket, {"k0": ("n1", "n3", "n4")}))
 
 
 async def test_each_write_is_looked_at_once_at_each_time_and_elsewhere(
-    clients: dict[str, LabClient], history: History
+    clients: dict[str, LabClient], history: RequestLog
 ) -> None:
-    looks = Looks(MODE, readers={"r2": 0.01, "r1": 0.002}, keys=2)
+    looks = TimedReads(MODE, readers={"r2": 0.01, "r1": 0.002}, keys=2)
     await looks.prepare(clients)
-    looks.locate(placed(looks.bucket, dict.fromkeys(looks.keys, NODES[:3])))
+    looks.set_placements(placed(looks.bucket, dict.fromkeys(looks.keys, NODES[:3])))
     for _ in range(4):
         await looks.step(clients["w"].lane(3), Random(1), 0.0)
     writes, reads = of(history, Action.PUT), of(history, Action.GET)
     assert [(write.key, write.node) for write in writes] == 2 * [("k0", "n1"), ("k1", "n2")]
     assert all(write.based_on is not None for write in writes)
     assert [(read.client, read.note) for read in reads] == 4 * [
-        ("r1.3", lag_note(0.002)),
-        ("r2.3", lag_note(0.01)),
+        ("r1.3", format_lag_note(0.002)),
+        ("r2.3", format_lag_note(0.01)),
     ]
     written_at = {write.key: write.node for write in writes}
     assert all(read.node != written_at[read.key] for read in reads)
 
 
 async def test_traced_requests_write_at_homes_and_read_anywhere(
-    clients: dict[str, LabClient], history: History
+    clients: dict[str, LabClient], history: RequestLog
 ) -> None:
-    traced = Traced(MODE, keys=2)
+    traced = TracedRequests(MODE, keys=2)
     await traced.prepare(clients)
-    traced.locate(placed(traced.bucket, dict.fromkeys(traced.keys, ("n4",))))
+    traced.set_placements(placed(traced.bucket, dict.fromkeys(traced.keys, ("n4",))))
     for _ in range(4):
         await traced.step(clients["w"], Random(1), 0.0)
     assert [write.node for write in of(history, Action.PUT)] == ["n4", "n4"]
@@ -116,12 +116,12 @@ async def test_traced_requests_write_at_homes_and_read_anywhere(
     ],
 )
 def test_notes_tell_what_replicas_took(note: str, expected: dict[str, float]) -> None:
-    assert took_s(note) == pytest.approx(expected)
+    assert parse_replica_times_s(note) == pytest.approx(expected)
 
 
 async def test_a_remark_stands_beside_what_has_returned(
-    clients: dict[str, LabClient], history: History
+    clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     reply = await clients["w"].get(Target(MODE, "made up", "b", "k", "n1"))
-    history.remark(reply.index, "seen")
+    history.add_note(reply.index, "seen")
     assert [operation.note for operation in history.operations()] == ["seen"]

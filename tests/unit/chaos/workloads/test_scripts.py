@@ -11,9 +11,9 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.recordings.values import named
 from chaos.errors import ClusterError
-from chaos.workloads.clients.lab_client import History, LabClient
-from chaos.workloads.cold_data import Archive
-from chaos.workloads.scripted_deletes import LOOK, Doomed, Fate
+from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.cold_data import ColdData
+from chaos.workloads.scripted_deletes import FINAL_READ, KeyGroup, ScriptedDeletes
 from tests.unit.chaos.little_store import LittleStore, little_store
 
 MODE = ConsistencyMode(r=2, w=2, sloppy=False)
@@ -26,12 +26,12 @@ async def store() -> AsyncIterator[LittleStore]:
 
 
 @pytest.fixture
-def history() -> History:
-    return History(itertools.count(0.0, 0.5).__next__)
+def history() -> RequestLog:
+    return RequestLog(itertools.count(0.0, 0.5).__next__)
 
 
 @pytest.fixture
-async def client(store: LittleStore, history: History) -> AsyncIterator[LabClient]:
+async def client(store: LittleStore, history: RequestLog) -> AsyncIterator[LabClient]:
     urls = {"n1": store.url, "n2": store.url}
     async with LabClient("script", "A", urls, history, 5.0) as made:
         yield made
@@ -42,27 +42,27 @@ async def refused(_: web.Request) -> web.Response:
 
 
 async def test_fates_are_dealt_evenly_and_a_new_value_knows_the_deletion(
-    client: LabClient, history: History
+    client: LabClient, history: RequestLog
 ) -> None:
-    doomed, rng = Doomed(MODE, each=2), Random(1)
+    doomed, rng = ScriptedDeletes(MODE, each=2), Random(1)
     await doomed.prepare({"script": client})
-    assert [len(doomed.of(fate)) for fate in Fate] == [2, 2, 2]
-    await doomed.delete(client, doomed.of(Fate.GONE, Fate.ANEW), rng)
-    await doomed.write(client, doomed.of(Fate.ANEW, Fate.KEPT), rng)
-    await doomed.look(client, doomed.keys)
-    looks = [o for o in history.operations() if o.note == LOOK]
+    assert [len(doomed.keys_in(fate)) for fate in KeyGroup] == [2, 2, 2]
+    await doomed.delete(client, doomed.keys_in(KeyGroup.GONE, KeyGroup.ANEW), rng)
+    await doomed.write(client, doomed.keys_in(KeyGroup.ANEW, KeyGroup.KEPT), rng)
+    await doomed.read_everywhere(client, doomed.keys)
+    looks = [o for o in history.operations() if o.note == FINAL_READ]
     assert {look.node for look in looks} == {"n1", "n2"}
     shown = {look.key: len(look.shown or ()) for look in looks}
-    assert shown == {key: key not in doomed.of(Fate.GONE) for key in doomed.keys}
+    assert shown == {key: key not in doomed.keys_in(KeyGroup.GONE) for key in doomed.keys}
     for put in history.operations():
-        if put.action is Action.PUT and put.key in doomed.of(Fate.ANEW) and not put.note:
+        if put.action is Action.PUT and put.key in doomed.keys_in(KeyGroup.ANEW) and not put.note:
             assert put.based_on is not None
 
 
 async def test_what_is_gone_already_is_not_deleted_again(
-    client: LabClient, history: History
+    client: LabClient, history: RequestLog
 ) -> None:
-    doomed = Doomed(MODE, each=1)
+    doomed = ScriptedDeletes(MODE, each=1)
     await doomed.delete(client, doomed.keys, Random(1))
     assert {operation.action for operation in history.operations()} == {Action.GET}
 
@@ -70,16 +70,16 @@ async def test_what_is_gone_already_is_not_deleted_again(
 async def test_a_fate_that_does_not_come_about_is_no_fate(
     client: LabClient, store: LittleStore
 ) -> None:
-    doomed = Doomed(MODE, each=1)
+    doomed = ScriptedDeletes(MODE, each=1)
     store.instead = refused
     with pytest.raises(ClusterError, match="could not be changed as planned"):
         await doomed.write(client, doomed.keys, Random(1))
 
 
 async def test_an_archive_holds_values_of_a_size_and_replaces_few(
-    client: LabClient, store: LittleStore, history: History
+    client: LabClient, store: LittleStore, history: RequestLog
 ) -> None:
-    archive = Archive(MODE, keys=4, value_bytes=100)
+    archive = ColdData(MODE, keys=4, value_bytes=100)
     await archive.prepare({"script": client})
     await archive.replace(client, ["k1", "k3"], Random(1))
     puts = [o for o in history.operations() if o.action is Action.PUT]
@@ -93,7 +93,7 @@ async def test_an_archive_holds_values_of_a_size_and_replaces_few(
 async def test_an_archive_that_cannot_be_changed_says_so(
     client: LabClient, store: LittleStore
 ) -> None:
-    archive = Archive(MODE, keys=1)
+    archive = ColdData(MODE, keys=1)
     store.instead = refused
     with pytest.raises(ClusterError, match="could not be replaced as planned"):
         await archive.replace(client, ["k0"], Random(1))

@@ -4,32 +4,32 @@ import itertools
 from random import Random
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.workloads.clients.lab_client import History, LabClient
-from chaos.workloads.elements import elements, set_outcome
-from chaos.workloads.scripted_set_adds import Turns
+from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.elements import decode_elements, set_outcome
+from chaos.workloads.scripted_set_adds import ScriptedSetAdds
 from tests.unit.chaos.little_store import little_store
 
 MODE = ConsistencyMode(r=2, w=2, sloppy=False)
 
 
 async def test_a_round_is_over_when_every_client_has_had_its_turns() -> None:
-    turns, history = Turns(MODE, keys=3), History(itertools.count(0.0, 0.5).__next__)
+    turns, history = ScriptedSetAdds(MODE, keys=3), RequestLog(itertools.count(0.0, 0.5).__next__)
     async with (
         little_store() as store,
         LabClient("a1", "A", {"n1": store.url}, history, 5.0) as one,
         LabClient("b1", "B", {"n1": store.url}, history, 5.0) as other,
     ):
-        assert turns.is_over
-        turns.begin({"a1": ["k0", "k2"], "b1": ["k1"]})
+        assert turns.is_round_over
+        turns.begin_round({"a1": ["k0", "k2"], "b1": ["k1"]})
         for _ in range(3):
             await turns.step(one, Random(1), 0.0)
-        assert not turns.is_over
+        assert not turns.is_round_over
         await turns.step(other, Random(1), 0.0)
-        assert turns.is_over
-        turns.begin({"b1": ["k0"]})
+        assert turns.is_round_over
+        turns.begin_round({"b1": ["k0"]})
         await turns.step(other, Random(1), 0.0)
         held = store.values(f"/types/siblings/buckets/{turns.bucket}/keys/k0")
     written = [(op.client, op.key) for op in history.operations() if op.is_write]
     assert written == [("a1", "k0"), ("a1", "k2"), ("b1", "k1"), ("b1", "k0")]
     of_k0 = [op for op in history.operations() if op.key == "k0"]
-    assert set_outcome(of_k0, held).acknowledged == elements(held) == {"1", "4"}
+    assert set_outcome(of_k0, held).acknowledged == decode_elements(held) == {"1", "4"}

@@ -19,14 +19,14 @@ from chaos.checkers.rules import (
     resurrection,
     sibling_sets,
 )
-from chaos.workloads.blind import Blind
-from chaos.workloads.bulk import Bulk
-from chaos.workloads.claims import Claims
-from chaos.workloads.clients.lab_client import History, LabClient
-from chaos.workloads.multi_key import Batches, Lists
+from chaos.workloads.blind import BlindWrites
+from chaos.workloads.bulk import ManyWrites
+from chaos.workloads.claims import NameClaims
+from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.multi_key import Batches, KeyLists
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import PRELOAD, Workload
-from chaos.workloads.write_once import Once
+from chaos.workloads.write_once import WriteOnce
 from tests.unit.chaos.little_store import LittleStore, little_store
 
 MODE = ConsistencyMode(r=1, w=1, sloppy=False, n=1)
@@ -70,7 +70,7 @@ class Try:
 
 @pytest.fixture
 async def trial() -> AsyncIterator[Try]:
-    history = History(itertools.count(0.0, 0.5).__next__)
+    history = RequestLog(itertools.count(0.0, 0.5).__next__)
     async with little_store() as store:
         urls = dict.fromkeys(("n1", "n2", "n3"), store.url)
         async with (
@@ -84,7 +84,7 @@ async def trial() -> AsyncIterator[Try]:
 
 
 async def test_names_are_claimed_refused_released_and_claimed_again(trial: Try) -> None:
-    claims = Claims(MODE, keys=2)
+    claims = NameClaims(MODE, keys=2)
     await trial.run(claims, steps=100)
     operations = trial.history.operations()
     outcomes = Counter((op.action, op.outcome) for op in operations)
@@ -97,7 +97,7 @@ async def test_names_are_claimed_refused_released_and_claimed_again(trial: Try) 
 
 async def test_a_store_that_keeps_refused_claims_is_convicted(trial: Try) -> None:
     trial.store.stores_refused = True
-    claims = Claims(MODE, keys=2)
+    claims = NameClaims(MODE, keys=2)
     await trial.run(claims, steps=30)
     assert definite_failures.RULE.name in trial.broken(claims)
 
@@ -105,8 +105,10 @@ async def test_a_store_that_keeps_refused_claims_is_convicted(trial: Try) -> Non
 # -- long values ---------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kind", [Registers, Blind])
-async def test_now_and_then_a_value_is_long(kind: type[Registers | Blind], trial: Try) -> None:
+@pytest.mark.parametrize("kind", [Registers, BlindWrites])
+async def test_now_and_then_a_value_is_long(
+    kind: type[Registers | BlindWrites], trial: Try
+) -> None:
     workload = kind(MODE, keys=3)
     await trial.run(workload, steps=200)
     sizes = trial.sizes()
@@ -115,9 +117,9 @@ async def test_now_and_then_a_value_is_long(kind: type[Registers | Blind], trial
     assert trial.broken(workload) == set()
 
 
-@pytest.mark.parametrize("kind", [Registers, Blind])
+@pytest.mark.parametrize("kind", [Registers, BlindWrites])
 async def test_a_store_that_cuts_long_values_is_convicted(
-    kind: type[Registers | Blind], trial: Try
+    kind: type[Registers | BlindWrites], trial: Try
 ) -> None:
     trial.store.kept_bytes_max = 16_384
     workload = kind(MODE, keys=3)
@@ -129,7 +131,7 @@ async def test_a_store_that_cuts_long_values_is_convicted(
 
 
 async def test_all_nodes_write_as_much_of_the_bulk_and_every_write_is_recorded(trial: Try) -> None:
-    bulk = Bulk(MODE, keys=30, each=4)
+    bulk = ManyWrites(MODE, keys=30, each=4)
     await trial.run(bulk, steps=0)
     operations = trial.history.operations()
     assert {(op.note, op.outcome) for op in operations} == {(PRELOAD, Outcome.OK)}
@@ -148,7 +150,7 @@ async def test_a_store_that_drops_few_writes_is_convicted(trial: Try) -> None:
         return web.Response(status=204) if is_dropped else None
 
     trial.store.instead = drops_one_in_50
-    bulk = Bulk(MODE, keys=30, each=4)
+    bulk = ManyWrites(MODE, keys=30, each=4)
     await trial.run(bulk, steps=10)
     assert lost_writes.RULE.name in trial.broken(bulk)
 
@@ -159,13 +161,13 @@ async def test_a_store_that_drops_few_writes_is_convicted(trial: Try) -> None:
 @pytest.mark.parametrize("header", ["content-type", "x-riak-meta-by"])
 async def test_a_store_that_changes_a_header_of_a_value_is_convicted(trial, header):
     trial.store.changed_headers = {header: "other/other"}
-    once = Once(MODE, keys=2)
+    once = WriteOnce(MODE, keys=2)
     await trial.run(once, steps=3)
     assert trial.broken(once) == {integrity.RULE.name}
 
 
 async def test_each_key_is_written_once_and_then_read(trial):
-    once = Once(MODE, keys=9, preloaded=2)
+    once = WriteOnce(MODE, keys=9, preloaded=2)
     await trial.run(once, steps=6)
     written = [op.key for op in trial.history.operations() if op.is_write]
     assert sorted(written) == sorted(once.acknowledged) == sorted(once.keys)
@@ -174,7 +176,7 @@ async def test_each_key_is_written_once_and_then_read(trial):
 
 
 async def test_lists_are_recorded_as_keys_come_and_go(trial):
-    lists = Lists(MODE, keys=2)
+    lists = KeyLists(MODE, keys=2)
     await trial.run(lists, steps=40)
     assert {len(one.keys) for one in trial.history.lists} >= {1, 2}
     assert {one.is_query for one in trial.history.lists} == {True, False}

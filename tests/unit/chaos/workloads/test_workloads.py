@@ -13,14 +13,14 @@ from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.errors import ClusterError
 from chaos.experiments.catalogue import index
 from chaos.experiments.trial.plan import PARTITIONS
-from chaos.workloads.blind import UNSETTLED_MAX, Blind
-from chaos.workloads.bulk import Bulk
-from chaos.workloads.cart import ITEMS_MAX, Cart
-from chaos.workloads.claims import Claims
-from chaos.workloads.clients.lab_client import History, LabClient
+from chaos.workloads.blind import UNSETTLED_MAX, BlindWrites
+from chaos.workloads.bulk import ManyWrites
+from chaos.workloads.cart import ITEMS_MAX, ShoppingCarts
+from chaos.workloads.claims import NameClaims
+from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.deletes import Deletes
-from chaos.workloads.elements import cart_outcome, elements, set_outcome
-from chaos.workloads.multi_key import LongLists
+from chaos.workloads.elements import cart_outcome, decode_elements, set_outcome
+from chaos.workloads.multi_key import LongKeyLists
 from chaos.workloads.registers import UNKNOWN_MAX, Registers
 from chaos.workloads.set_add import SetAdd
 from chaos.workloads.workload import PRELOAD, Workload
@@ -38,11 +38,11 @@ REFUSED = 412
 ALL: dict[str, Callable[[], Workload]] = {
     "registers": lambda: Registers(MODE, keys=3),
     "set-add": lambda: SetAdd(MODE),
-    "cart": lambda: Cart(MODE),
+    "cart": lambda: ShoppingCarts(MODE),
     "deletes": lambda: Deletes(MODE),
-    "blind": lambda: Blind(MODE),
-    "claims": lambda: Claims(MODE),
-    "bulk": lambda: Bulk(MODE, keys=4, each=2),
+    "blind": lambda: BlindWrites(MODE),
+    "claims": lambda: NameClaims(MODE),
+    "bulk": lambda: ManyWrites(MODE, keys=4, each=2),
 }
 
 
@@ -53,12 +53,12 @@ async def store() -> AsyncIterator[LittleStore]:
 
 
 @pytest.fixture
-def history() -> History:
-    return History(itertools.count(0.0, 0.5).__next__)
+def history() -> RequestLog:
+    return RequestLog(itertools.count(0.0, 0.5).__next__)
 
 
 @pytest.fixture
-async def clients(store: LittleStore, history: History) -> AsyncIterator[dict[str, LabClient]]:
+async def clients(store: LittleStore, history: RequestLog) -> AsyncIterator[dict[str, LabClient]]:
     urls = {"n1": store.url, "n2": store.url}
     async with (
         LabClient("a1", "A", urls, history, 5.0) as one,
@@ -80,7 +80,7 @@ async def walk(
     await asyncio.gather(*map(one, clients))
 
 
-def of_key(history: History, key: str) -> list[Operation]:
+def of_key(history: RequestLog, key: str) -> list[Operation]:
     return [operation for operation in history.operations() if operation.key == key]
 
 
@@ -90,7 +90,7 @@ def values(store: LittleStore, workload: Workload, key: str) -> list[str]:
 
 @pytest.mark.parametrize("name", ALL)
 async def test_every_object_that_a_workload_touches_is_named_before(
-    name: str, clients: dict[str, LabClient], history: History
+    name: str, clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     workload = ALL[name]()
     await workload.prepare(clients)
@@ -105,7 +105,7 @@ async def test_every_object_that_a_workload_touches_is_named_before(
 
 @pytest.mark.parametrize("name", ALL)
 async def test_a_step_ends_however_its_requests_end(
-    name: str, clients: dict[str, LabClient], history: History, store: LittleStore
+    name: str, clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     async def hangs_up(request: web.Request) -> web.StreamResponse:
         assert request.transport is not None
@@ -142,7 +142,7 @@ async def test_a_cluster_that_takes_no_preload_is_not_worked_on(
 
 
 async def test_each_write_of_a_register_is_one_request_based_on_what_its_client_was_shown(
-    clients: dict[str, LabClient], history: History, store: LittleStore
+    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     registers = Registers(MODE, keys=3, read_fraction=0.4)
     await registers.prepare(clients)
@@ -167,7 +167,7 @@ async def test_each_write_of_a_register_is_one_request_based_on_what_its_client_
 
 
 async def test_lanes_share_what_their_client_knows(
-    clients: dict[str, LabClient], history: History
+    clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     registers = Registers(MODE, keys=1, read_fraction=0.0)
     await registers.prepare(clients)
@@ -177,7 +177,7 @@ async def test_lanes_share_what_their_client_knows(
 
 
 async def test_writes_of_which_nobody_knows_what_became_do_not_pile_up_as_siblings(
-    clients: dict[str, LabClient], history: History, store: LittleStore
+    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     async def no_answer(request: web.Request) -> web.StreamResponse:
         return web.Response(status=503, text="no\n")
@@ -198,7 +198,7 @@ async def test_writes_of_which_nobody_knows_what_became_do_not_pile_up_as_siblin
 
 
 async def test_a_store_with_siblings_loses_no_element_however_clients_race(
-    clients: dict[str, LabClient], history: History, store: LittleStore
+    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     work = SetAdd(MODE)
     await walk(work, list(clients.values()), steps=50)
@@ -209,7 +209,7 @@ async def test_a_store_with_siblings_loses_no_element_however_clients_race(
 
 
 async def test_a_store_where_the_last_write_wins_loses_what_raced(
-    clients: dict[str, LabClient], history: History, store: LittleStore
+    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     work = SetAdd(LWW)
     await walk(work, list(clients.values()), steps=50)
@@ -220,7 +220,7 @@ async def test_a_store_where_the_last_write_wins_loses_what_raced(
 
 
 async def test_with_a_lock_nothing_races_and_nothing_is_lost(
-    clients: dict[str, LabClient], history: History, store: LittleStore
+    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     work = SetAdd(LWW, lock=asyncio.Lock())
     await walk(work, list(clients.values()), steps=50)
@@ -231,22 +231,22 @@ async def test_with_a_lock_nothing_races_and_nothing_is_lost(
 
 
 async def test_a_cart_loses_no_item_and_stays_small(
-    clients: dict[str, LabClient], history: History, store: LittleStore
+    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
-    work = Cart(MODE, keys=1, remove_fraction=0.1)
+    work = ShoppingCarts(MODE, keys=1, remove_fraction=0.1)
     await walk(work, list(clients.values()), steps=60)
     final = values(store, work, "k0")
     outcome = cart_outcome(of_key(history, "k0"), final)
     assert outcome.lost == set()
     assert outcome.removed
-    assert len(elements(final)) <= 2 * ITEMS_MAX
+    assert len(decode_elements(final)) <= 2 * ITEMS_MAX
 
 
 # -- deletes and blind writes --------------------------------------------------------------------
 
 
 async def test_keys_are_deleted_and_written_again_with_what_was_shown(
-    clients: dict[str, LabClient], history: History
+    clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     await walk(Deletes(MODE, keys=2), list(clients.values()), steps=60)
     operations = history.operations()
@@ -267,9 +267,9 @@ async def test_keys_are_deleted_and_written_again_with_what_was_shown(
 
 
 async def test_blind_writes_are_settled_before_they_pile_up(
-    clients: dict[str, LabClient], history: History, store: LittleStore
+    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
-    await walk(Blind(MODE, keys=1), list(clients.values()), steps=100)
+    await walk(BlindWrites(MODE, keys=1), list(clients.values()), steps=100)
     operations = history.operations()
     blind = [op for op in operations if op.is_write and op.based_on is None]
     assert len(blind) > 100
@@ -277,8 +277,8 @@ async def test_blind_writes_are_settled_before_they_pile_up(
 
 
 def test_the_long_lists_of_many_keys_have_more_than_a_page_in_one_partition():
-    [plan] = index.named("many-keys")[0].trials(["drop"], 1)
-    [flow] = [flow for flow in plan.load if isinstance(flow.make(), LongLists)]
+    [plan] = index.find_experiments("many-keys")[0].trials(["drop"], 1)
+    [flow] = [flow for flow in plan.load if isinstance(flow.make(), LongKeyLists)]
     ring = Ring(PARTITIONS)
     keys = {encode_key(Key(*map(str.encode, place))) for place in flow.make().objects()}
     assert len({ring.partition_of(key) for key in keys}) == 1
