@@ -18,6 +18,7 @@ from chaos.checkers.history.entries import BYTES_MAX
 from chaos.checkers.history.judging import LEVELS, judge_history, verdict_for_level
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.outcomes import Verdict
+from chaos.checkers.recordings.recording import write_file
 from chaos.commands import exec_, new
 from chaos.errors import LabError, RecordingError, SettingError
 from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, SETS
@@ -28,7 +29,6 @@ from chaos.experiments.runner import batch, files
 from chaos.experiments.runner.doctor import examine
 from chaos.experiments.trial.deployments.deployment import Wiring
 from chaos.faults.links import CutKind, Link
-from chaos.report.build import write_file
 from chaos.report.checked import show_history_verdict
 
 STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}

@@ -13,7 +13,7 @@ from chaos.checkers.outcomes import RuleOutcome, Verdict
 
 _JSON_NAMES = {"trial": "take", "trials": "takes", "description": "said", "measurements": "figures"}
 
-SPOILED_MAX = 2
+EXTRA_FAILURES_MAX = 2
 """Requests of one mode, side and action that may fail against the prediction."""
 
 
@@ -65,7 +65,7 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
         """Whether it is as predicted. A busy machine may fail a request or two more."""
         if self.predicted is None:
             return True
-        missing = max(self.tolerance, 100 * SPOILED_MAX / self.requests)
+        missing = max(self.tolerance, 100 * EXTRA_FAILURES_MAX / self.requests)
         return -missing <= self.measured - self.predicted <= self.tolerance
 
 
@@ -261,6 +261,13 @@ def measure(group: str = "", /, **numbers: float | None) -> list[Measurement]:
 def observe(template: str, /, **values: object) -> Observation:
     """An observation with these values."""
     return Observation(template, values)
+
+
+class Anomalies(msgspec.Struct, frozen=True, kw_only=True):
+    """The indexes of a trial's stale reads and lost writes; None if they were not checked."""
+
+    stale: frozenset[int] | None = None
+    lost: frozenset[int] | None = None
 
 
 class Judgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):

@@ -74,7 +74,7 @@ class Experiment(ABC):
         return f"dynamo chaos run {self.name}"
 
     @abstractmethod
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         """The trials of one run.
 
         `cuts` are the ways to cut links that the user allows: `refuse`, `drop`, `stall`. An

@@ -13,7 +13,7 @@ from chaos.checkers.findings import Finding, Table, observe
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window, detected_window, fault_window
+from chaos.checkers.recordings.windows import TAIL_S, Window, detected_window, fault_window
 from chaos.checkers.rules import lost_writes
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.staleness import check_reads, reads_in_window
@@ -23,16 +23,10 @@ from chaos.checkers.support.objects import select_conflicts
 from chaos.clusters.cluster import OLD_DISKS_REFUSED
 from chaos.experiments.experiment import Expectation, Experiment, each_trial
 from chaos.experiments.file_format import ExperimentFile, FaultTable, Quorum
-from chaos.experiments.measurements.availability import TAIL_S, check_predicted_availability
+from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.moves import check_move, measure_phases
 from chaos.experiments.measurements.partitions import measure_stale_reads
-from chaos.experiments.trial.plan import (
-    PARTITIONS,
-    LoadSpec,
-    MembershipChange,
-    TrialPlan,
-    crew,
-)
+from chaos.experiments.trial.plan import PARTITIONS, LoadSpec, MembershipChange, TrialPlan, crew
 from chaos.faults.fault import parse_groups
 from chaos.faults.kinds import Scope, kinds_in
 from chaos.faults.links import PAST, CutKind, preferred
@@ -93,7 +87,7 @@ class FileExperiment(Experiment):
     def command(self) -> str:
         return f"dynamo chaos run {shlex.quote(self.path or self.name)}"
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         if self.file.each_cut:
             return tuple(self._plan(cut, f"links {PAST[CutKind(cut)]}", cut) for cut in cuts)
         title = "; ".join(str(self.file.spec(timed)) for timed in self.file.faults)

@@ -10,11 +10,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from chaos.checkers.findings import Judgement
-from chaos.checkers.recordings.recording import Recording
-from chaos.errors import RecordingError
+from chaos.checkers.findings import Anomalies, Judgement
+from chaos.checkers.recordings.recording import Recording, write_file
 from chaos.report.export import encode_junit, encode_summary
-from chaos.report.notes import Anomalies
 
 PAGE: Final = "report.html"
 
@@ -51,16 +49,3 @@ def export_judgement(judgement: Judgement, directory: Path) -> None:
     """Write `summary.json` and `junit.xml`. Raises `RecordingError` if that fails."""
     write_file(directory / "summary.json", encode_summary(judgement))
     write_file(directory / "junit.xml", encode_junit(judgement))
-
-
-def write_file(path: Path, content: bytes) -> None:
-    """Write a file, its directory too if there is none.
-
-    Raises:
-        RecordingError: it cannot be written.
-    """
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(content)
-    except OSError as error:
-        raise RecordingError(f"cannot write {path}: {error.strerror}") from error

@@ -15,13 +15,7 @@ from chaos.checkers.findings import Judgement
 from chaos.checkers.outcomes import Breach, RuleOutcome, deciding_outcomes
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Recording, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.counters import (
-    HINTS_DELIVERED,
-    HINTS_STORED,
-    KEYS_REPAIRED,
-    READ_REPAIRS,
-    counter_rise,
-)
+from chaos.checkers.support import counters
 from chaos.checkers.support.messages import join_words, key_path
 from chaos.checkers.support.spans import outer_span
 from chaos.report.words import shorten
@@ -39,10 +33,10 @@ _MARKS: Final = {
     "moved": "all partitions have moved",
 }
 _WORK: Final = {
-    "hints stored": HINTS_STORED,
-    "hints delivered": HINTS_DELIVERED,
-    "read repairs": READ_REPAIRS,
-    "keys repaired by anti-entropy": KEYS_REPAIRED,
+    "hints stored": counters.HINTS_STORED,
+    "hints delivered": counters.HINTS_DELIVERED,
+    "read repairs": counters.READ_REPAIRS,
+    "keys repaired by anti-entropy": counters.KEYS_REPAIRED,
     "keys copied to new replicas": ("move_keys_copied_total",),
     "tombstones collected": ("tombstones_collected_total",),
 }
@@ -149,7 +143,8 @@ class _Case:
         until_s = end_s if last and last.is_write else then.until_s
         from_s = next((one.invoked_s for one in (*self.named, write) if one), 0.0)
         work = {
-            name: counter_rise(self.trial, names, from_s, until_s) for name, names in _WORK.items()
+            name: counters.counter_rise(self.trial, names, from_s, until_s)
+            for name, names in _WORK.items()
         }
         done = ", ".join(f"{name}: {count:.0f}" for name, count in work.items() if count)
         facts["background work"] = done and f"{done} (all keys, {from_s:.1f} to {until_s:.1f} s)"

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from chaos.checkers.findings import Judgement
+from chaos.checkers.findings import Anomalies, Judgement
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.report.charts.availability import draw_availability
 from chaos.report.charts.cap_map import draw_cap_map
@@ -11,7 +11,6 @@ from chaos.report.charts.costs import draw_costs
 from chaos.report.charts.lanes import draw_lanes
 from chaos.report.charts.staleness import draw_staleness
 from chaos.report.charts.timeline import draw_timeline
-from chaos.report.notes import NO_ANOMALIES, Anomalies
 from chaos.report.style import Chart
 
 
@@ -48,7 +47,7 @@ def draw_gallery(
     return Gallery(
         run_charts=tuple(chart for chart in of_run if chart is not None),
         by_trial={
-            trial.name: tuple(_charts_of(trial, judgement, notes.get(trial.name, NO_ANOMALIES)))
+            trial.name: tuple(_charts_of(trial, judgement, notes.get(trial.name, Anomalies())))
             for trial in recording.trials
         },
     )

@@ -6,7 +6,8 @@ from typing import Final
 
 from chaos.checkers.findings import Judgement
 from chaos.checkers.outcomes import deciding_outcomes, worst_verdict
-from chaos.report.build import PAGE, write_file
+from chaos.checkers.recordings.recording import write_file
+from chaos.report.build import PAGE
 from chaos.report.page import make_jinja_environment
 from chaos.report.words import explain_verdict
 

@@ -10,17 +10,8 @@ from typing import Final, NamedTuple
 
 from matplotlib.ticker import PercentFormatter
 
-from chaos.report.style import (
-    FAIL,
-    INK,
-    OK,
-    Chart,
-    LegendLine,
-    add_legend,
-    add_panel,
-    chart_style,
-    make_figure,
-)
+from chaos.report import style
+from chaos.report.style import Chart, LegendLine
 from chaos.report.tables import TextTable, format_table
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.ids import NodeId
@@ -32,7 +23,11 @@ SIZES: Final = (4, 5, 6, 8, 10, 12, 16, 20, 24, 32)
 
 ADDED, LOST = "one node is added", "one node is lost"
 
-_CURVES: Final = (("hash mod N", "●", FAIL), ("the ring", "●", OK), ("least possible", "╌", INK))
+_CURVES: Final = (
+    ("hash mod N", "●", style.FAIL),
+    ("the ring", "●", style.OK),
+    ("least possible", "╌", style.INK),
+)
 
 
 class MovedPercentages(NamedTuple):
@@ -79,14 +74,14 @@ def _percent_new(before: Sequence[Replicas], after: Sequence[Replicas]) -> float
     return 100 * new / sum(map(len, after))
 
 
-@chart_style()
+@style.chart_style()
 def draw_rebalancing() -> tuple[Chart, list[TextTable]]:
     """The picture for all `SIZES`, and a table for each change."""
     found = [compute_moves(size) for size in SIZES]
-    figure, tables = make_figure(3.7), []
+    figure, tables = style.make_figure(3.7), []
     for place, change in enumerate((ADDED, LOST)):
         title, shares = f"Replicas that move when {change}", [one[change] for one in found]
-        axes = add_panel(
+        axes = style.add_panel(
             figure, top_in=0.4, height_in=2.75, left_in=0.7 + 4.4 * place, width_in=3.8
         )
         for curve, (_, sign, colour) in zip(zip(*shares, strict=True), _CURVES, strict=True):
@@ -101,7 +96,7 @@ def draw_rebalancing() -> tuple[Chart, list[TextTable]]:
             for size, one in zip(SIZES, shares, strict=True)
         )
         tables.append(format_table(title, "", rows))
-    add_legend(axes, [LegendLine(*curve) for curve in _CURVES])
+    style.add_legend(axes, [LegendLine(*curve) for curve in _CURVES])
     return Chart(
         name="ring", heading="Modulo against the ring", description="", figure=figure
     ), tables

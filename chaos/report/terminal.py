@@ -13,18 +13,11 @@ from rich.text import Text
 from chaos.checkers.findings import Availability, Judgement, Measurement
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Recording, Trial
+from chaos.report import times
 from chaos.report.cap_table import make_cap_tables
 from chaos.report.counterexample import find_counterexamples
 from chaos.report.grouping import summarize_rules
 from chaos.report.sentences import describe_findings
-from chaos.report.times import (
-    answered_by_bin,
-    fault_spans,
-    load_requests,
-    make_bins,
-    modes_of,
-    trial_end_s,
-)
 from chaos.report.words import (
     NOTHING,
     SIGNS,
@@ -112,7 +105,7 @@ def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType
     if found.availability:
         yield _heading("Answered once the fault was detected, % (predicted)")
         yield from _availability(found.availability)
-    trials = [trial for trial in recording.trials if load_requests(trial)]
+    trials = [trial for trial in recording.trials if times.load_requests(trial)]
     for trial in trials[:_TRIALS_MAX]:
         yield _heading(f"Answered over time, {printable(trial.name)}")
         yield _sparklines(trial)
@@ -223,14 +216,14 @@ def _cell(one: Availability | None) -> Text:
 
 
 def _sparklines(trial: Trial) -> Table:
-    load, bins = load_requests(trial), make_bins(trial_end_s(trial), _BINS_MAX)
+    load, bins = times.load_requests(trial), times.make_bins(times.trial_end_s(trial), _BINS_MAX)
     table = _plain_table()
     table.add_column(no_wrap=True)
     table.add_column(no_wrap=True)
-    for mode in modes_of(trial):
-        shares = answered_by_bin([one for one in load if one.mode == mode], bins)
+    for mode in times.modes_of(trial):
+        shares = times.answered_by_bin([one for one in load if one.mode == mode], bins)
         table.add_row(Text(printable(mode)), Text("".join(_block(share) for share in shares)))
-    spans = fault_spans(trial)
+    spans = times.fault_spans(trial)
     if spans:
         places = ((number_ + 0.5) * bins.step_s for number_ in range(bins.count))
         faults = ("━" if any(span.contains(at_s) for span in spans) else " " for at_s in places)

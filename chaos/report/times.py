@@ -10,7 +10,6 @@ from chaos.checkers.support.spans import merge_windows, outer_span
 from chaos.report.words import percent, printable
 
 ROAMING = "roaming"
-Span, span_of = Window, outer_span  # their names in release 0.1.0
 
 _PREPARATIONS = frozenset({"preload", "final"})
 _BINS_MAX = 90

@@ -17,7 +17,9 @@ pytestmark = pytest.mark.chaos
 
 
 async def test_a_primary_that_is_cut_off_keeps_its_clients_and_is_replaced(toxiproxy, tmp_path):
-    plan = next(plan for plan in LeaderComparison().trials(["drop"], 1) if plan.name == "cut-redis")
+    plan = next(
+        plan for plan in LeaderComparison().plan_trials(["drop"], 1) if plan.name == "cut-redis"
+    )
     clock_s = asyncio.get_running_loop().time
     async with run_deployment(
         RedisWithSentinel(plan, tmp_path, clock_s, toxiproxy, Wiring())

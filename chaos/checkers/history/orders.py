@@ -10,12 +10,8 @@ from typing import Final
 
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.wording import quote
-from chaos.checkers.linearizability.history_check import (
-    NotLinearizable,
-    Result,
-    SearchGivenUp,
-    check,
-)
+from chaos.checkers.linearizability import history_check
+from chaos.checkers.linearizability.history_check import NotLinearizable, Result, SearchGivenUp
 from chaos.checkers.outcomes import Breach
 from chaos.checkers.recordings.recording import Action, Operation
 from chaos.checkers.support.objects import group_by_key
@@ -43,9 +39,9 @@ def search_orders(history: History, suspects: Iterable[Breach]) -> OrderResults:
     for (_, key), own in sorted(keys.items(), key=lambda item: len(item[1])):
         result: Result = SearchGivenUp(steps=0)
         if key in proofs:
-            result = check(_on_these_values(history, own, proofs[key]))
+            result = history_check.check(_on_these_values(history, own, proofs[key]))
         if not isinstance(result, NotLinearizable) and len(found.undecided) < GIVEN_UP_MAX:
-            result = check(own)
+            result = history_check.check(own)
         if isinstance(result, SearchGivenUp):
             found.undecided.append(key)
         if isinstance(result, NotLinearizable):

@@ -6,13 +6,8 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from chaos.checkers.linearizability.register import (
-    Call,
-    RegisterSearch,
-    State,
-    call_indexes,
-    drop_unread_writes,
-)
+from chaos.checkers.linearizability import register
+from chaos.checkers.linearizability.register import Call, RegisterSearch, State
 from chaos.checkers.recordings.values import named
 
 
@@ -42,7 +37,7 @@ def shrink_calls(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call]:
         before = len(few)
         few = _without_single(_without_values(few, is_refuted), is_refuted)
     # A value may have been read before it was written; who wrote it belongs to the proof.
-    kept = set(call_indexes(few))
+    kept = set(register.call_indexes(few))
     orphans = {call.state for call in few} - {call.state for call in few if call.is_write}
     return [
         call
@@ -65,7 +60,7 @@ def _shortest_prefix(calls: Sequence[Call], is_refuted: ShrinkPredicate) -> list
 
 def _known_at(calls: Iterable[Call], at_s: float) -> list[Call]:
     """What an observer knew then: writes under way may take effect later, or never."""
-    return drop_unread_writes(
+    return register.drop_unread_writes(
         [
             call if call.until_s <= at_s else call._replace(until_s=math.inf)
             for call in calls

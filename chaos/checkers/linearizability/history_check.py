@@ -16,11 +16,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from chaos.checkers.linearizability.counterexample import (
-    ShrinkPredicate,
-    explain_calls,
-    shrink_calls,
-)
+from chaos.checkers.linearizability import counterexample
+from chaos.checkers.linearizability.counterexample import ShrinkPredicate
 from chaos.checkers.linearizability.register import NOTHING, RegisterSearch, call_indexes, calls_of
 from chaos.checkers.recordings.recording import Operation
 from chaos.checkers.support.objects import group_by_key
@@ -75,12 +72,12 @@ def check(
         return SearchGivenUp(steps=steps_max)
     if found.complete:
         return Linearizable(order=call_indexes(found.order))
-    few = shrink_calls(calls, ShrinkPredicate(at_first, steps_max * SHRINKING_SHARE))
+    few = counterexample.shrink_calls(calls, ShrinkPredicate(at_first, steps_max * SHRINKING_SHARE))
     found = RegisterSearch(few, at_first, looks_ahead=False).run(steps_max)
     return NotLinearizable(
         operations=call_indexes(few),
         longest_order=() if found is None else call_indexes(found.order),
-        description=explain_calls(few, at_first),
+        description=counterexample.explain_calls(few, at_first),
     )
 
 

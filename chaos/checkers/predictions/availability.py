@@ -24,10 +24,8 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Placement, Trial
+from chaos.checkers.support.objects import Place
 from chaos.faults.links import CutKind, Direction, unanswered
-
-Place = tuple[str, str]
-"""Bucket and key."""
 
 Reaches = Callable[[str, str], bool]
 """Coordinator, node: whether a request of the one comes to the other, and its reply back.

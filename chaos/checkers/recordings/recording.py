@@ -26,9 +26,6 @@ import msgspec
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.errors import RecordingError
 
-FORMAT = 1
-"""Rises when an older recording can no longer be read."""
-
 LATE = "sent late, at most, s"
 """The figure of a trial that says how far the lab lagged behind its plan."""
 
@@ -380,6 +377,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "takes"})
         started_at: date and time of day, ISO 8601.
         versions: of the store, the lab's tools and Python.
         trials: names of its trials, in order.
+        format: rises when an older recording can no longer be read.
         simulated: it ran in the simulation, and not on real processes.
     """
 
@@ -405,19 +403,21 @@ _T = TypeVar("_T")
 
 def save_run(directory: Path, run: Run) -> None:
     """Write a run's head."""
-    _write(directory / "run.json", _pretty(run))
+    write_file(directory / "run.json", _pretty(run))
 
 
 def save_trial(directory: Path, trial: Trial) -> None:
     """Write a trial into its run's directory. The head comes last, as a sign of completion."""
     own = directory / trial.name
-    _write(own / "history.jsonl", _lines(sorted(trial.operations, key=attrgetter("returned_s"))))
-    _write(own / "samples.jsonl", _lines(trial.samples))
-    _write(own / "final.jsonl", _lines(trial.final))
-    _write(own / "reads.jsonl", _lines(trial.last_reads))
-    _write(own / "lists.jsonl", _lines(trial.lists))
-    _write(own / "copies.jsonl", _lines(trial.copies))
-    _write(own / "take.json", _pretty(trial.head))
+    write_file(
+        own / "history.jsonl", _lines(sorted(trial.operations, key=attrgetter("returned_s")))
+    )
+    write_file(own / "samples.jsonl", _lines(trial.samples))
+    write_file(own / "final.jsonl", _lines(trial.final))
+    write_file(own / "reads.jsonl", _lines(trial.last_reads))
+    write_file(own / "lists.jsonl", _lines(trial.lists))
+    write_file(own / "copies.jsonl", _lines(trial.copies))
+    write_file(own / "take.json", _pretty(trial.head))
 
 
 def read_run(directory: Path) -> Run:
@@ -463,7 +463,8 @@ def _lines(values: Iterable[object]) -> bytes:
     return msgspec.json.Encoder().encode_lines(values)
 
 
-def _write(path: Path, content: bytes) -> None:
+def write_file(path: Path, content: bytes) -> None:
+    """Write a file, and its directory if there is none. Raises `RecordingError` if that fails."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(content)

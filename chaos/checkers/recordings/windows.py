@@ -1,9 +1,12 @@
 """Parts of a trial by its marks: before the fault, until it was noticed, while it was known."""
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from chaos.checkers.recordings.recording import Operation, Trial
+
+TAIL_S: Final = 0.3
+"""The end of a fault is left out: a request that begins there may be answered after it."""
 
 
 class Window(NamedTuple):
@@ -35,13 +38,19 @@ def fault_window(trial: Trial) -> Window | None:
 
 
 def detected_window(trial: Trial) -> Window | None:
-    """The part of `broken` after all nodes had noticed the fault."""
+    """The part of the fault window after all nodes had noticed the fault."""
     whole, settled_s = fault_window(trial), trial.head.mark_s("settled")
     return None if whole is None or settled_s is None else Window(settled_s, whole.until_s)
 
 
+def steady_window(trial: Trial, tail_s: float = TAIL_S) -> Window | None:
+    """The detected window without its very end."""
+    window = detected_window(trial)
+    return window and Window(window.from_s, window.until_s - tail_s)
+
+
 def undetected_window(trial: Trial) -> Window | None:
-    """The part of `broken` before all nodes had noticed the fault."""
+    """The part of the fault window before all nodes had noticed the fault."""
     whole, known = fault_window(trial), detected_window(trial)
     return None if whole is None or known is None else Window(whole.from_s, known.from_s)
 

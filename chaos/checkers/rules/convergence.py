@@ -9,14 +9,9 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, ReplicaState, Trial
+from chaos.checkers.support import objects
 from chaos.checkers.support.messages import key_path
-from chaos.checkers.support.objects import (
-    FinalState,
-    Place,
-    final_state_of,
-    placements_by_key,
-    states_by_key,
-)
+from chaos.checkers.support.objects import FinalState, Place
 from dynamo.core.reports.wording import pluralize
 
 RULE: Final = Rule("replicas converge once the load has stopped", "key")
@@ -24,11 +19,11 @@ RULE: Final = Rule("replicas converge once the load has stopped", "key")
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare the replicas of every key, and the time that it took with its limit."""
-    placed, states = placements_by_key(trial), states_by_key(trial)
+    placed, states = objects.placements_by_key(trial), objects.states_by_key(trial)
     n = max((mode.n for mode in trial.head.modes), default=1)
     asked = {operation.place for operation in trial.operations}
     endings = {
-        place: final_state_of(place, states.get(place, ()), placed.get(place), n)
+        place: objects.final_state_of(place, states.get(place, ()), placed.get(place), n)
         for place in sorted(asked | placed.keys() | states.keys())
     }
     breaches = [*_too_late(trial)]

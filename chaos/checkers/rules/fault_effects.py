@@ -27,12 +27,8 @@ from chaos.checkers.recordings.recording import (
     region_of,
 )
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.processes import (
-    ProcessSamples,
-    counter_growth,
-    is_other_process,
-    samples_by_process,
-)
+from chaos.checkers.support import processes
+from chaos.checkers.support.processes import ProcessSamples
 from chaos.checkers.support.spans import inner_span, merge_windows, outer_span
 
 FELT: Final = Rule("every fault had an effect", "fault")
@@ -78,7 +74,7 @@ class _Scene:
         spans = [outer_span(fault, trial.head.duration_s) for fault in trial.head.faults]
         self._broken = merge_windows(span for span in spans if not self.is_all(span))
         self.calm = [o for o in self._operations if self.is_calm(o.invoked_s, o.returned_s)]
-        self.lives: Sequence[ProcessSamples] = samples_by_process(trial.samples)
+        self.lives: Sequence[ProcessSamples] = processes.samples_by_process(trial.samples)
 
     def is_calm(self, from_s: float, until_s: float) -> bool:
         """Whether no fault was in force in that time, or shortly before."""
@@ -143,6 +139,11 @@ class _Window:
 
 _Sign = Callable[[_Window], Numbers]
 """Gives the number that shows the sign; nothing if there is no such sign."""
+
+
+def check_lab(trial: Trial) -> tuple[RuleOutcome, RuleOutcome]:
+    """Both checks of the lab on itself, which hold for any store."""
+    return check_probes(trial), check(trial)
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -219,7 +220,7 @@ def _rose(scene: _Scene, span: Window, names: Sequence[str], sign: str) -> Numbe
     """A sign if the counters rose faster than in calm times; `sign` names what they count."""
     rise, seconds, calm_rise, calm_seconds = 0.0, 0.0, 0.0, 0.0
     for life in scene.lives:
-        for from_s, until_s, growth in counter_growth(life, names):
+        for from_s, until_s, growth in processes.counter_growth(life, names):
             if until_s >= span.from_s and from_s <= span.until_s + LAG_S:
                 rise += growth
                 seconds += until_s - from_s
@@ -293,7 +294,7 @@ def _started_anew(window: _Window) -> Numbers:
         seen = [(s.at_s, s.nodes[node]) for s in samples if node in s.nodes]
         before = [figures for at_s, figures in seen if at_s <= window.span.from_s]
         after = [figures for at_s, figures in seen if at_s > window.span.from_s]
-        if before and any(is_other_process(before[-1], figures) for figures in after):
+        if before and any(processes.is_other_process(before[-1], figures) for figures in after):
             return {f"restarts_of_{node}": 1}
     return {}
 

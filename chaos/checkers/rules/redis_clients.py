@@ -12,13 +12,8 @@ from chaos.checkers.recordings.commands import COMMANDS
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.rules.jobs import QUEUE
+from chaos.checkers.support import objects
 from chaos.checkers.support.messages import key_path
-from chaos.checkers.support.objects import (
-    describe_unread,
-    drop_buckets,
-    effective_writes,
-    select_conflicts,
-)
 from chaos.checkers.support.spans import before_disk_loss
 
 RULE: Final = Rule(
@@ -29,12 +24,12 @@ RULE: Final = Rule(
 def select_redis_keys(trial: Trial) -> Trial:
     """The part of a trial that this rule is about: `commands.py` and `jobs.py` judge the rest."""
     others = {op.bucket for op in trial.operations if op.note in COMMANDS or op.workload == QUEUE}
-    return drop_buckets(select_conflicts(trial, Conflicts.REDIS), others)
+    return objects.drop_buckets(objects.select_conflicts(trial, Conflicts.REDIS), others)
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare each read with the writes to its key that may have had an effect."""
-    writes = effective_writes(trial)
+    writes = objects.effective_writes(trial)
     judged = (*before_disk_loss(trial, trial.operations), *trial.last_reads)
     reads = [one for one in judged if one.outcome is Outcome.OK and one.shown is not None]
     breaches = [breach for read in reads for breach in check_read(read, writes.get(read.place, ()))]
@@ -48,7 +43,7 @@ def check(trial: Trial) -> RuleOutcome:
             breaches.append(Breach(text, tuple(one.index for one in winners)))
     acknowledged = sum(one.outcome is Outcome.OK for some in writes.values() for one in some)
     numbers = {"acknowledged_writes": acknowledged, "locks_won": won}
-    unknown = describe_unread(trial, writes)
+    unknown = objects.describe_unread(trial, writes)
     return RULE.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
 
 

@@ -18,12 +18,8 @@ from typing import Final, NamedTuple
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.support.missed_writes import (
-    MissedWriteFinder,
-    acknowledged_writes,
-    choose_finder,
-    is_answered_read,
-)
+from chaos.checkers.support import missed_writes
+from chaos.checkers.support.missed_writes import MissedWriteFinder
 from chaos.checkers.support.objects import group_by_key
 from chaos.checkers.support.spans import before_disk_loss
 
@@ -65,7 +61,9 @@ def check(trial: Trial) -> RuleOutcome:
     """Look for violations in the modes with tokens, until a disk is lost."""
     modes = {mode.name for mode in trial.head.modes if mode.token}
     own = [op for op in trial.operations if op.mode in modes]
-    reads = {op.index: op for op in before_disk_loss(trial, filter(is_answered_read, own))}
+    reads = {
+        op.index: op for op in before_disk_loss(trial, filter(missed_writes.is_answered_read, own))
+    }
     breaches = [
         Breach(f"{reads[read].label} lacks write #{missed[0]} ({broken})", (missed[0], read))
         for broken, _, read, missed in find_violations(own, trial.head.modes).violations
@@ -81,9 +79,9 @@ def find_violations(
     reads: Counter[str] = Counter()
     violations: list[Violation] = []
     for own in group_by_key(operations).values():
-        rule = choose_finder(own, modes)
+        rule = missed_writes.choose_finder(own, modes)
         writers = _writers(own)
-        reads.update(operation.mode for operation in filter(is_answered_read, own))
+        reads.update(operation.mode for operation in filter(missed_writes.is_answered_read, own))
         for session in _by_client(own):
             violations += _own_writes(session, rule)
             violations += _seen_before(session, rule, writers)
@@ -110,9 +108,9 @@ def _writers(operations: Iterable[Operation]) -> dict[str, Operation]:
 
 
 def _own_writes(session: Sequence[Operation], rule: MissedWriteFinder) -> list[Violation]:
-    writes = acknowledged_writes(session)
+    writes = missed_writes.acknowledged_writes(session)
     found: list[Violation] = []
-    for read in filter(is_answered_read, session):
+    for read in filter(missed_writes.is_answered_read, session):
         before = [write for write in writes if write.returned_s < read.invoked_s]
         if missed := rule.missed(read, before):
             found.append(_violation(Guarantee.READ_YOUR_WRITES, read, missed))
@@ -125,7 +123,7 @@ def _seen_before(
     past = _Past(rule, writers)
     found: list[Violation] = []
     for operation in sorted(session, key=lambda operation: operation.returned_s):
-        missed = past.missed_by(operation) if is_answered_read(operation) else []
+        missed = past.missed_by(operation) if missed_writes.is_answered_read(operation) else []
         if missed:
             found.append(_violation(Guarantee.MONOTONIC_READS, operation, missed))
         past.add(operation, went_back=bool(missed))

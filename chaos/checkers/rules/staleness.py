@@ -14,14 +14,9 @@ from typing import NamedTuple
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
+from chaos.checkers.support import missed_writes
 from chaos.checkers.support.memo import cache_by_identity
-from chaos.checkers.support.missed_writes import (
-    LastWriteFinder,
-    MissedWriteFinder,
-    acknowledged_writes,
-    choose_finder,
-    is_answered_read,
-)
+from chaos.checkers.support.missed_writes import LastWriteFinder, MissedWriteFinder
 from chaos.checkers.support.objects import group_by_key
 
 
@@ -66,7 +61,7 @@ def check_reads(
     """
     found: list[ReadCheck] = []
     for own in group_by_key(operations).values():
-        rule = LastWriteFinder(own) if alike else choose_finder(own, modes)
+        rule = LastWriteFinder(own) if alike else missed_writes.choose_finder(own, modes)
         found += _read_checks_of_one(own, rule)
     return tuple(sorted(found, key=lambda read_check: read_check.operation))
 
@@ -74,11 +69,11 @@ def check_reads(
 def _read_checks_of_one(
     operations: Sequence[Operation], rule: MissedWriteFinder
 ) -> list[ReadCheck]:
-    writes = acknowledged_writes(operations)
+    writes = missed_writes.acknowledged_writes(operations)
     acknowledged_s = [write.returned_s for write in writes]
     return [
         _read_check(read, before, rule.missed(read, before))
-        for read in filter(is_answered_read, operations)
+        for read in filter(missed_writes.is_answered_read, operations)
         for before in [writes[: bisect_left(acknowledged_s, read.invoked_s)]]
     ]
 

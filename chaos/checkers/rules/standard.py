@@ -1,5 +1,7 @@
 """The rules that hold for every trial, whatever was broken in it."""
 
+from typing import Final
+
 from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.expiry import RIVAL_TTLS, WRITTEN
 from chaos.checkers.recordings.modes import Conflicts
@@ -28,6 +30,8 @@ from chaos.checkers.rules import (
 )
 from chaos.checkers.support.objects import drop_buckets, select_conflicts
 
+SIBLING_CHECKS: Final = (lost_writes.check, sibling_sets.check, resurrection.check)
+
 
 def check_standard_rules(
     trial: Trial, *, hints_may_expire: bool = False
@@ -46,28 +50,21 @@ def check_standard_rules(
     )
     timed = {op.bucket for op in trial.operations if op.workload == RIVAL_TTLS}
     computed = drop_buckets(select_conflicts(trial, Conflicts.COUNTER, Conflicts.SET), timed)
+    intersecting = quorum_intersection.intersecting_modes(plain)
     rules = (
-        (fault_effects.check_probes, trial, True),
-        (fault_effects.check, trial, True),
         # First, because later rules take a damaged value for a lost write.
         (integrity.check, plain, plain.operations or not asked),
         (copies.check_w_copies, plain, trial.copies),
         (copies.check_copies_in_move, plain, trial.copies and trial.head.mark_s("ordered")),
         (lists.check, plain, trial.lists),
-        (lost_writes.check, plain, Conflicts.SIBLINGS in conflicts),
-        (sibling_sets.check, plain, Conflicts.SIBLINGS in conflicts),
-        (resurrection.check, plain, Conflicts.SIBLINGS in conflicts),
+        *((check, plain, Conflicts.SIBLINGS in conflicts) for check in SIBLING_CHECKS),
         (last_write_wins.check, plain, Conflicts.LWW in conflicts),
         (redis_clients.check, redis, redis.operations),
         (commands.check, trial, any(mode.linearizable for mode in modes)),
         (expiry.check_leases, redis, any(op.workload == "leases" for op in redis.operations)),
         (datatypes.check, computed, computed.operations),
         (expiry.check_longest_ttl, trial, timed),
-        (
-            quorum_intersection.check,
-            plain,
-            quorum_intersection.intersecting_modes(plain) & {op.mode for op in plain.operations},
-        ),
+        (quorum_intersection.check, plain, intersecting & {op.mode for op in plain.operations}),
         (primaries.check, trial, primaries.applies_to(trial)),
         (sessions.check, plain, any(mode.token for mode in modes)),
         (expiry.check_ttls, plain, any(op.note == WRITTEN for op in plain.operations)),
@@ -77,6 +74,7 @@ def check_standard_rules(
     )
     is_counted = not any(fault.kind == "wipe" for fault in trial.head.faults)
     return (
+        *fault_effects.check_lab(trial),
         *(check(keys) for check, keys, applies in rules if applies),
         hints.check(trial, exact=is_counted, may_expire=hints_may_expire),
         health.check(trial),

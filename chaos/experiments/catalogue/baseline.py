@@ -67,7 +67,7 @@ class Baseline(Experiment):
     calm_trials = frozenset({MESH, DIRECT})
     expect = (measure_proxy_costs,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         load = (
             *in_each([SLOPPY], Registers, 100, keys=50),
             *in_each([SLOPPY], SetAdd, 10, keys=5),

@@ -104,7 +104,7 @@ class CartSplit(Experiment):
     )
     expect = (check_cart_items,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         load = in_each((SLOPPY, STRICT, LAST), ShoppingCarts, RATE_HZ, at_random=True, keys=8)
         return (plan_half_split(preferred(cuts), load, 5),)
 

@@ -79,7 +79,7 @@ class Deletes(Experiment):
     )
     expect = (check_deleted_keys,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         primary, alone, *others = Random(seed).sample(NODES, len(NODES))
         return (
             TrialPlan(

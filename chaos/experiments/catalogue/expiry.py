@@ -50,10 +50,9 @@ class Expiry(Experiment):
         "A value is shown until it expires, which a touch puts off, and not afterwards. What it"
         " replaced is never shown again, and no replica holds it in the end."
     )
-    predicted = "No figure is predicted; the rules decide."
     expect = (check_wrong_clock_was_read,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
             TrialPlan(
                 name="away",

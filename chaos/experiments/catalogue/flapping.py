@@ -120,7 +120,7 @@ class FlappingNetwork(Experiment):
     predicted = "Afterwards every request is answered."
     expect = (check_no_storm, measure_phases)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(
             TrialPlan(
                 name=cut,

@@ -13,11 +13,7 @@ from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.objects import placements_by_key
 from chaos.checkers.support.spans import inner_span
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import (
-    ACTIONS,
-    all_up_since_s,
-    check_predicted_availability,
-)
+from chaos.experiments.measurements import availability
 from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
@@ -49,7 +45,7 @@ def measure_first_second(trial: Trial) -> Iterator[Finding]:
     """Before the node is suspected, only requests that do not need it are answered."""
     [pause] = trial.head.faults
     first = Window(pause.began.until_s, pause.began.until_s + FORGIVEN_S)
-    reads, writes = (_waiting(trial, pause, first, action) for action in ACTIONS)
+    reads, writes = (_waiting(trial, pause, first, action) for action in availability.ACTIONS)
     yield from (reads, writes)
     yield observe(
         "In the first second of the pause the others answered {answered_percent:of}.",
@@ -80,7 +76,7 @@ def check_seen_up_again(trial: Trial) -> Iterator[Finding]:
     """All nodes see each other as up soon after the pause."""
     [pause] = trial.head.faults
     resumed_s = inner_span(pause).until_s
-    up_s = all_up_since_s(trial, resumed_s)
+    up_s = availability.all_up_since_s(trial, resumed_s)
     after_s = None if up_s is None else up_s - resumed_s
     numbers = {"all_up_after_s": after_s, "limit_s": TAKEN_IN_S_MAX}
     holds = after_s is not None and after_s <= TAKEN_IN_S_MAX
@@ -93,7 +89,9 @@ def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) ->
     """What the other nodes answered before they could suspect it, and what was possible."""
     [frozen], modes = pause.targets, {mode.name: mode for mode in trial.head.modes}
     asked = [
-        op for op in window.select(trial) if op.node != frozen and op.action in ACTIONS[action]
+        op
+        for op in window.select(trial)
+        if op.node != frozen and op.action in availability.ACTIONS[action]
     ]
     possible = sum(
         can_write_without(frozen, placements_by_key(trial)[op.place], modes[op.mode], op.node)
@@ -142,14 +140,14 @@ class FrozenNode(Experiment):
         " nodes. The paused node answers nothing."
     )
     expect = (
-        partial(check_predicted_availability, tail_s=PATIENCE_S),
+        partial(availability.check_predicted_availability, tail_s=PATIENCE_S),
         measure_first_second,
         measure_late_writes,
         check_seen_up_again,
         measure_phases,
     )
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         frozen = Random(seed).choice(NODES)
         sides = {"others": tuple(node for node in NODES if node != frozen), "frozen": (frozen,)}
         return (

@@ -7,13 +7,12 @@ from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window, fault_free_window
+from chaos.checkers.recordings.windows import TAIL_S, Window, fault_free_window
 from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_rise, hints_held
 from chaos.clusters.host.waiting import until
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import (
-    TAIL_S,
     blame_unanswered,
     latency_quantile_ms,
     load_end_s,
@@ -120,7 +119,7 @@ class HealStorm(Experiment):
     )
     expect = (check_clients_are_served, check_hints_drain, measure_phases)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         plan = TrialPlan(
             name="storm",
             title="a split is healed under load",

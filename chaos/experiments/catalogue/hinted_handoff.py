@@ -10,21 +10,12 @@ from chaos.checkers.outcomes import Rule
 from chaos.checkers.predictions.availability import reach_without_nodes
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import RecordedFault, Trial
-from chaos.checkers.support.counters import (
-    HINTS_DELIVERED,
-    KEYS_REPAIRED,
-    READ_REPAIRS,
-    counter_rise,
-    hints_held,
-)
+from chaos.checkers.support import counters
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import Place, placements_by_key
 from chaos.clusters.host.waiting import until
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import (
-    check_all_sides_asked,
-    measure_availability,
-)
+from chaos.experiments.measurements.availability import check_all_sides_asked, measure_availability
 from chaos.experiments.measurements.node_counters import is_gauge_zero, read_gauge
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
@@ -51,15 +42,15 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     hang, primary, crash = trial.head.faults
     [dead], [holder] = primary.targets, crash.targets
     before = [sample for sample in trial.samples if sample.at_s <= crash.began.from_s]
-    hinted = hints_held(before[-1]) if before else 0.0
+    hinted = counters.hints_held(before[-1]) if before else 0.0
     kept, delivered = _kept_by(trial, crash)
     expected, hints = len(_to_be_hinted(trial, hang)), trial.head.hints
     left, after_s = trial.head.figures.get(LEFT), trial.head.converged_after_s
     rows = measure_availability([trial], reach_without_nodes([dead]))
     yield from (*rows, check_all_sides_asked(trial, rows))
     helped = {
-        "by_anti_entropy": counter_rise(trial, KEYS_REPAIRED),
-        "by_read_repair": counter_rise(trial, READ_REPAIRS),
+        "by_anti_entropy": counters.counter_rise(trial, counters.KEYS_REPAIRED),
+        "by_read_repair": counters.counter_rise(trial, counters.READ_REPAIRS),
     }
     yield ALONE.judge(trial, numbers=helped, unknown="others helped" * any(helped.values()))
     uncounted = "the hints that were left were not counted" if left is None else ""
@@ -113,7 +104,7 @@ class HintedHandoff(Experiment):
     )
     expect = (check_hints_suffice,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         primary = Random(seed).choice(NODES)
         others = [node for node in NODES if node != primary]
         return (
@@ -160,7 +151,7 @@ def _kept_by(trial: Trial, crash: RecordedFault) -> tuple[float, float]:
     before = [figures for at_s, figures in seen if at_s <= crash.began.from_s]
     if not before:
         return 0.0, 0.0
-    (_, last), then, [name] = seen[-1], before[-1], HINTS_DELIVERED
+    (_, last), then, [name] = seen[-1], before[-1], counters.HINTS_DELIVERED
     return then["hints_held"], last[name] - then[name]
 
 

@@ -44,7 +44,7 @@ class IsolateOne(Experiment):
 
     expect = (check_predicted_availability, measure_detection, measure_stale_reads)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(
             TrialPlan(
                 name=cut,

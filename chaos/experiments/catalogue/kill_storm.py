@@ -117,7 +117,7 @@ class KillStorm(Experiment):
     )
     expect = (measure_with_two_dead, check_restarts, measure_phases)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         order = Random(seed).sample(NODES, len(NODES))
         singles = [
             ScheduledFault(Fault.of("kill", node), at_s=turn * TURN_S, lasts_s=DEAD_S)

@@ -19,7 +19,8 @@ from chaos.checkers.recordings.recording import (
     region_of,
 )
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.rules import fault_effects, health, jobs, web_sessions
+from chaos.checkers.rules import health, jobs, web_sessions
+from chaos.checkers.rules.fault_effects import check_lab
 from chaos.checkers.rules.staleness import check_reads
 from chaos.clusters.host.waiting import until
 from chaos.errors import ClusterError
@@ -139,7 +140,7 @@ class LeaderComparison(Experiment):
     )
     predicted = "Nothing."
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(
             TrialPlan(
                 name=f"{fault}-{name}",
@@ -179,11 +180,10 @@ class LeaderComparison(Experiment):
             await queue.drain(stage.clients[f"{FAR}1"])
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
-        measured = (fault_effects.check_probes(trial), fault_effects.check(trial))
         is_ours = trial.head.store is not StoreKind.REDIS
         counts = jobs.count_jobs(trial)
         return (
-            *measured,
+            *check_lab(trial),
             *([health.check(trial)] if is_ours else []),
             *([jobs.check(trial, counts, is_promised=is_ours)] if counts else []),
             _promised(trial),

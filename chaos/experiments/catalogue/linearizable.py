@@ -86,7 +86,7 @@ class LinearizableExperiment(Experiment):
     predicted = "The merging database has keys without such an order."
     expect = (compare_databases,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         faults = tuple(_faults(Random(f"{self.name} {seed}"), [CutKind(cut) for cut in cuts]))
         return (TrialPlan(name="faults", title="cuts, a kill, a pause", load=LOAD, faults=faults),)
 

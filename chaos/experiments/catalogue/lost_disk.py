@@ -9,12 +9,7 @@ from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.counters import (
-    HINTS_DELIVERED,
-    KEYS_REPAIRED,
-    READ_REPAIRS,
-    counter_rise,
-)
+from chaos.checkers.support import counters
 from chaos.checkers.support.objects import final_state_of, placements_by_key, states_by_key
 from chaos.checkers.support.spans import inner_span
 from chaos.clusters.host.waiting import until
@@ -66,11 +61,11 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     is_wiped = any(fault.kind == "wipe" for fault in trial.head.faults)
     differing, moved = (
         len(held if is_wiped else held & missed),
-        counter_rise(trial, KEYS_REPAIRED, back_s),
+        counters.counter_rise(trial, counters.KEYS_REPAIRED, back_s),
     )
     sent_kb = _sent_bytes(trial, kill.began.from_s, back_s) / 1000
     most_kb = (MOVED_MAX * differing + SHARE_MAX * len(held)) * VALUE_BYTES / 1000
-    helped = counter_rise(trial, (*READ_REPAIRS, *HINTS_DELIVERED))
+    helped = counters.counter_rise(trial, (*counters.READ_REPAIRS, *counters.HINTS_DELIVERED))
     unknown = "others helped" if helped else ""
     yield ALONE.judge(trial, numbers={"by_hints_or_reads": helped}, unknown=unknown)
     holds, doubt = moved <= MOVED_MAX * differing, _doubt(trial, differing, moved)
@@ -91,9 +86,9 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
 def _sent_bytes(trial: Trial, broken_s: float, back_s: float) -> float:
     """What nodes sent each other from the restart on, above what they send when idle."""
     calm_s = trial.head.mark_s("warm") or 0.0
-    idle_hz = counter_rise(trial, _SENT, calm_s, broken_s) / (broken_s - calm_s)
+    idle_hz = counters.counter_rise(trial, _SENT, calm_s, broken_s) / (broken_s - calm_s)
     sampled_s = trial.samples[-1].at_s - back_s  # the last sample is after convergence
-    return max(0.0, counter_rise(trial, _SENT, back_s) - idle_hz * sampled_s)
+    return max(0.0, counters.counter_rise(trial, _SENT, back_s) - idle_hz * sampled_s)
 
 
 def _doubt(trial: Trial, differing: int, moved: float) -> str:
@@ -130,7 +125,7 @@ class LostDisk(Experiment):
     )
     expect = (check_repair_traffic,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         asked = Random(seed).choice(NODES)
         return tuple(
             TrialPlan(

@@ -36,7 +36,7 @@ class LostMemory(Experiment):
     )
     expect = (measure_phases,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         node = Random(seed).choice(NODES)
         wipe = Fault.of("wipe", node)
         slow = Fault.of("delay", node, one_way=True, only="requests", delay_ms=150)

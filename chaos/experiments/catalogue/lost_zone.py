@@ -29,7 +29,7 @@ class LostZone(Experiment):
     predicted = "Only a write that was forwarded to a node as it died can end without an answer."
     expect = (measure_phases, check_all_answered)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         dead = Random(seed).choice([*ZONES])
         plan = TrialPlan(
             name="zone",

@@ -18,7 +18,7 @@ from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.commands import RedisCommand
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, Trial
-from chaos.checkers.recordings.windows import detected_window, fault_free_window
+from chaos.checkers.recordings.windows import TAIL_S, detected_window, fault_free_window
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.checkers.rules.staleness import check_reads
 from chaos.checkers.support.uncertainty import Proportion, estimate_proportion
@@ -26,7 +26,7 @@ from chaos.clusters.host.packages import has_redis
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements import additions
-from chaos.experiments.measurements.availability import TAIL_S, check_predicted_availability
+from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.trial.plan import NODES, ClientPlan, LoadSpec, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind, preferred
@@ -244,7 +244,7 @@ class Matrix(Experiment):
         chosen = "" if self._faults == FAULTS else "".join(f" --fault {f}" for f in self._faults)
         return f"dynamo chaos matrix{chosen}{' --light' * self._is_light}"
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         kind = CutKind(preferred(cuts))  # all of them would be three matrices
         names = (CALM, *self._faults) if self._has_fault_free_trial else self._faults
         load = _load(_LIGHT if self._is_light else _FULL, seed)

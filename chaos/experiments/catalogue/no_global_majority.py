@@ -11,12 +11,8 @@ from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.experiments.catalogue.halves import MODES
 from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measurements import partitions
 from chaos.experiments.measurements.availability import check_predicted_availability
-from chaos.experiments.measurements.partitions import (
-    measure_detection,
-    status_changes_per_minute,
-    tabulate_by_node,
-)
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred
@@ -52,13 +48,13 @@ STEADY: Final = Rule("failure detection is steady while the split is")
 @each_trial
 def check_steady_detection(trial: Trial) -> Iterator[Finding]:
     """A node does not change its mind because its neighbours reach other nodes."""
-    changes = status_changes_per_minute(trial)
+    changes = partitions.status_changes_per_minute(trial)
     numbers = {"changes_per_node_and_minute": changes, "limit": CHANGES_A_MINUTE_MAX}
     holds = (changes or 0.0) <= CHANGES_A_MINUTE_MAX
     unknown = "the nodes were not seen to detect the split" if changes is None else ""
     yield STEADY.judge(trial, numbers=numbers, holds=holds, unknown=unknown)
     yield Measurement("changes_between_up_and_down_per_node_and_minute", changes, predicted=0.0)
-    yield tabulate_by_node(trial, WRITE)
+    yield partitions.tabulate_by_node(trial, WRITE)
 
 
 class NoGlobalMajority(Experiment):
@@ -85,9 +81,9 @@ class NoGlobalMajority(Experiment):
         " reaches and that itself reaches W primaries."
     )
 
-    expect = (check_predicted_availability, measure_detection, check_steady_detection)
+    expect = (check_predicted_availability, partitions.measure_detection, check_steady_detection)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(
             TrialPlan(
                 name=shape,

@@ -140,7 +140,7 @@ class OneWay(Experiment):
     safety = (check_applied_once,)
     expect = (check_predicted_availability, measure_detection, measure_unknown_writes)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(
             TrialPlan(
                 name=name,

@@ -8,14 +8,14 @@ from chaos.checkers.findings import Finding, Measurement, measure, observe
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window, detected_window, requests_in
+from chaos.checkers.recordings.windows import Window, detected_window, requests_in, steady_window
 from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_rise
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import placements_by_key
 from chaos.clusters.host.waiting import until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import check_predicted_availability
-from chaos.experiments.measurements.partitions import measure_stale_reads, steady_split_window
+from chaos.experiments.measurements.partitions import measure_stale_reads
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
 from chaos.faults.fault import Fault
@@ -54,7 +54,7 @@ def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
     equal = {mode.name: trial.head.figures.get(f"{EQUAL}{mode.name}") for mode in MODES}
     took = [s for s in equal.values() if s is not None]
     shared = {key for key, one in placements_by_key(trial).items() if PAIR.issubset(one.primaries)}
-    writes = acknowledged_writes(requests_in(trial, steady_split_window(trial)))
+    writes = acknowledged_writes(requests_in(trial, steady_window(trial)))
     count = sum(write.node in PAIR and write.place in shared for write in writes)
     numbers = {f"{mode}, equal_after_s": after_s for mode, after_s in equal.items()}
     yield RELAYED.judge(trial, count, numbers, holds=len(took) == len(MODES))
@@ -93,7 +93,7 @@ class PartialSplit(Experiment):
     )
     expect = (check_predicted_availability, check_relayed_repair, measure_stale_reads)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
             TrialPlan(
                 name="partial",

@@ -8,14 +8,8 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from chaos.checkers.findings import (
-    Findings,
-    StalenessCurve,
-    StalenessPoint,
-    Table,
-    collect_findings,
-    observe,
-)
+from chaos.checkers import findings
+from chaos.checkers.findings import Findings, StalenessCurve, StalenessPoint, Table
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions.staleness import VisibilityCurve, simulate_visibility
 from chaos.checkers.recordings.modes import STRICT, ConsistencyMode
@@ -99,7 +93,7 @@ class StalenessPrediction(Experiment):
         " write if one of the replicas that answer it had the write when the read came by."
     )
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
             TrialPlan(
                 name="delayed",
@@ -152,7 +146,7 @@ class StalenessPrediction(Experiment):
             for mode in RATES_HZ
         ]
         outcome, table = _as_predicted(trial, points, delays), _of_links(trial, delays)
-        return collect_findings([observe("{staleness}"), outcome, *curves, table])
+        return findings.collect_findings([findings.observe("{staleness}"), outcome, *curves, table])
 
 
 def _delays(links: Sequence[Link]) -> list[Fault]:

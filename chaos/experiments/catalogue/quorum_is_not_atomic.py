@@ -7,12 +7,8 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from chaos.checkers.findings import Finding, Measurement, Observation, RequestDiagram, observe
-from chaos.checkers.linearizability.history_check import (
-    NotLinearizable,
-    Result,
-    SearchGivenUp,
-    check_each_key,
-)
+from chaos.checkers.linearizability import history_check
+from chaos.checkers.linearizability.history_check import NotLinearizable, Result, SearchGivenUp
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
@@ -132,7 +128,7 @@ class QuorumIsNotAtomic(Experiment):
     )
     expect = (check_raced_keys,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
             TrialPlan(
                 name="races",
@@ -175,7 +171,7 @@ def _tried(trial: Trial, mode: ConsistencyMode) -> RacedKeys:
     return RacedKeys(
         mode=mode,
         operations=operations,
-        results=check_each_key(operations),
+        results=history_check.check_each_key(operations),
         stale=tuple(s.operation for s in check_reads(operations, trial.head.modes) if s.is_stale),
     )
 

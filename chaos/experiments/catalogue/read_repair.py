@@ -60,7 +60,7 @@ class ReadRepair(Experiment):
     predicted = "Three in five of the keys that were written have a replica on the dead node."
     expect = (check_read_repair,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
             TrialPlan(
                 name="missed",

@@ -9,18 +9,10 @@ from chaos.checkers.findings import Findings, collect_findings, observe
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, StoreKind, Trial
-from chaos.checkers.rules import (
-    convergence,
-    datatypes,
-    fault_effects,
-    health,
-    lost_writes,
-    redis_clients,
-    resurrection,
-    sibling_sets,
-    web_sessions,
-)
+from chaos.checkers.rules import convergence, datatypes, health, redis_clients, web_sessions
 from chaos.checkers.rules.coverage import SIBLINGS
+from chaos.checkers.rules.fault_effects import check_lab
+from chaos.checkers.rules.standard import SIBLING_CHECKS
 from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import blame_unanswered
@@ -60,7 +52,6 @@ class TwoRegions(Experiment):
 
     id = "E41"
     name = "regions"
-    title = "Two regions go on alone, and one of them is lost"
     hypothesis = (
         "No request waits for another region, and regions converge after an outage. A region that"
         " is lost takes with it only the writes within the lag that it reported."
@@ -73,7 +64,7 @@ class TwoRegions(Experiment):
     meets = (SIBLINGS,)
     predicted = "Nothing."
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         cut = Fault.of("split", *SIDES.values(), how=preferred(cuts))
         both_doors = (
             *in_each([SLOPPY], ShoppingCarts, 12),
@@ -104,24 +95,19 @@ class TwoRegions(Experiment):
         await (play(stage) if stage.plan.name == "cut" else _lose_us(stage))
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
-        always = (fault_effects.check_probes, fault_effects.check, health.check, check_none_fails)
+        always = (*check_lab(trial), health.check(trial), check_none_fails(trial))
         if trial.name == "lost":
-            return [rule(trial) for rule in (*always, check_loss_within_lag)]
-        of_siblings = (lost_writes.check, sibling_sets.check, resurrection.check)
-        return [
-            *(
-                rule(trial)
-                for rule in (*always, *of_siblings, web_sessions.check, convergence.check)
-            ),
+            return (*always, check_loss_within_lag(trial))
+        return (
+            *always,
+            *(check(trial) for check in (*SIBLING_CHECKS, web_sessions.check, convergence.check)),
             datatypes.check(_only(trial, "tallies")),
             redis_clients.check(_only(trial, "counters")),
-        ]
+        )
 
     def conclude(self, recording: Recording) -> Findings:
-        cut, lost = (
-            check_none_fails(recording.trials[0]),
-            check_loss_within_lag(recording.trials[1]),
-        )
+        cut = check_none_fails(recording.trials[0])
+        lost = check_loss_within_lag(recording.trials[1])
         template = (
             "With the link cut, {failed} of {sent:request} failed. With us lost, {lost:write} had"
             " not crossed, the oldest {oldest_s} old; us had reported a lag of {reported_lag_s}."

@@ -58,7 +58,7 @@ class RemovedNode(Experiment):
     safety = (check_stays_removed,)
     expect = (measure_phases,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         plan = TrialPlan(
             name="removed",
             title="one node is away, and another is lost",

@@ -36,7 +36,7 @@ class ReplacedNode(Experiment):
     predicted = "Two replicas of each key are left, so no request fails during the replacement."
     expect = (check_move, check_all_answered)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         dead = Random(seed).choice(NODES)
         others = tuple(node for node in (*NODES, "n6") if node != dead)
         plan = TrialPlan(

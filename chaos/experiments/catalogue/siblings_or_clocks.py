@@ -11,12 +11,7 @@ from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import fault_free_window, fault_window, requests_in
 from chaos.experiments.catalogue.halves import SIDES, plan_half_split
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.additions import (
-    check_additions,
-    describe_mode,
-    final_values,
-    measure_loss,
-)
+from chaos.experiments.measurements import additions
 from chaos.experiments.trial.plan import ClientPlan, LoadSpec, TrialPlan
 from chaos.faults.links import preferred
 from chaos.workloads.elements import SetOutcome, find_changes, set_outcome
@@ -38,7 +33,7 @@ class SetVariant(NamedTuple):
 
     @property
     def name(self) -> str:
-        return describe_mode(self.mode) + ", with a perfect lock" * self.is_locked
+        return additions.describe_mode(self.mode) + ", with a perfect lock" * self.is_locked
 
     @property
     def quorum(self) -> str:
@@ -64,7 +59,7 @@ class SetVariant(NamedTuple):
     def outcome(self, trial: Trial) -> SetOutcome:
         """What became of its set."""
         return set_outcome(
-            self.operations(trial), final_values(trial, self.place, self.mode.conflicts)
+            self.operations(trial), additions.final_values(trial, self.place, self.mode.conflicts)
         )
 
 
@@ -91,10 +86,12 @@ Found = Mapping[SetVariant, SetOutcome]
 def measure_lost_additions(trial: Trial) -> Iterator[Finding]:
     """The additions that each variant lost, and why."""
     found = {each: each.outcome(trial) for each in VARIANTS}
-    kept = check_additions(trial, [*_untried(trial, _with(found, Conflicts.SIBLINGS))])
+    kept = additions.check_additions(trial, [*_untried(trial, _with(found, Conflicts.SIBLINGS))])
     yield from (kept, _lost(trial, found), *_lanes(trial, found), _table(trial, found))
     for each, of in found.items():
-        yield measure_loss("additions_lost_percent", each.name, each.mode, of.lost_percent)
+        yield additions.measure_loss(
+            "additions_lost_percent", each.name, each.mode, of.lost_percent
+        )
     yield observe(
         "Of {added:addition} acknowledged with siblings {lost} were lost. With last write wins, the"
         " losses were {lost_percent:with}.",
@@ -131,7 +128,7 @@ class SiblingsOrClocks(Experiment):
     )
     expect = (measure_lost_additions,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         clients = [
             ClientPlan(name=f"c{node[1:]}", side=side, nodes=(node,))
             for side, nodes in SIDES.items()

@@ -8,10 +8,10 @@ from chaos.checkers.findings import Finding, Measurement, Observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import Window
+from chaos.checkers.recordings.windows import TAIL_S, Window
 from chaos.checkers.support.spans import inner_span
 from chaos.experiments.experiment import Experiment, all_trials
-from chaos.experiments.measurements.availability import TAIL_S, latency_quantile_ms
+from chaos.experiments.measurements.availability import latency_quantile_ms
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
@@ -84,7 +84,7 @@ class SickNode(Experiment):
     )
     expect = (compare_with_dead_node,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         node = Random(seed).choice(NODES)
         faults = {
             "sick": Fault.of("delay", node, delay_ms=LATENCY_MS),

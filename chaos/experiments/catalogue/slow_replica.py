@@ -10,14 +10,13 @@ from chaos.checkers.predictions.availability import READ, WRITE
 from chaos.checkers.predictions.delays import median_delay_ms
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import Window, fault_free_window
+from chaos.checkers.recordings.windows import TAIL_S, Window, fault_free_window
 from chaos.checkers.support.counters import HINTS_STORED, counter_rise
 from chaos.checkers.support.objects import placements_by_key
 from chaos.checkers.support.spans import inner_span
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import (
     ACTIONS,
-    TAIL_S,
     find_suspicions,
     latency_quantile_ms,
 )
@@ -68,7 +67,7 @@ class _Sorted:
         from_s, until_s = inner_span(fault, trial.head.duration_s)
         self.window = Window(from_s, until_s - TAIL_S)
 
-    def of(
+    def select(
         self, role: str, mode: ConsistencyMode, action: str, window: Window | None = None
     ) -> list[Operation]:
         """The requests for which it has this role; while it was slow, or in another window."""
@@ -82,7 +81,7 @@ class _Sorted:
     def added_ms(self, mode: ConsistencyMode, action: str) -> float | None:
         """How much a slow primary raises the median, compared with other keys at the same time."""
         there, others = (
-            latency_quantile_ms(self.of(role, mode, action), 0.5) for role in _ROLES[:2]
+            latency_quantile_ms(self.select(role, mode, action), 0.5) for role in _ROLES[:2]
         )
         return None if there is None or others is None else there - others
 
@@ -126,8 +125,12 @@ def _table(found: _Sorted) -> Table:
         " that is the slow node, the write is slow whatever W is.",
         [
             {"": f"{mode.name}, {action}s"}
-            | {"before": _cell(found.of(_PRIMARY, mode, action, fault_free_window(found.trial)))}
-            | {role: _cell(found.of(role, mode, action)) for role in _ROLES}
+            | {
+                "before": _cell(
+                    found.select(_PRIMARY, mode, action, fault_free_window(found.trial))
+                )
+            }
+            | {role: _cell(found.select(role, mode, action)) for role in _ROLES}
             for mode in found.trial.head.modes
             for action in ACTIONS
         ],
@@ -142,7 +145,7 @@ def _waits(found: _Sorted) -> RuleOutcome:
     took_ms = {
         op: 1000 * (op.returned_s - op.invoked_s)
         for action in ACTIONS
-        for op in found.of(_PRIMARY, ALL, action)
+        for op in found.select(_PRIMARY, ALL, action)
     }
     early = {op: ms for op, ms in took_ms.items() if ms < LEAST_MS}
     breaches = [
@@ -160,7 +163,8 @@ def _goes_on(found: _Sorted) -> RuleOutcome:
     }
     unknown = [f"there were no {name}" for name, ms in added.items() if ms is None]
     usual = [
-        latency_quantile_ms(found.of(_NO_PRIMARY, mode, READ), 0.5) or 0.0 for mode in (ONE, TWO)
+        latency_quantile_ms(found.select(_NO_PRIMARY, mode, READ), 0.5) or 0.0
+        for mode in (ONE, TWO)
     ]
     if max(usual) > BUSY_MS:
         unknown.append(f"other keys took {max(usual):.0f} ms: the machine is too busy to tell")
@@ -203,7 +207,7 @@ class SlowReplica(Experiment):
     )
     expect = (measure_added_latency,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         slow = Random(seed).choice(NODES)
         fault = Fault.of("delay", slow, one_way=True, delay_ms=LATENCY_MS, jitter_ms=JITTER_MS)
         plan = TrialPlan(

@@ -10,7 +10,8 @@ from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import StoreKind, Trial
 from chaos.checkers.recordings.values import incompressible
-from chaos.checkers.rules import convergence, fault_effects, health, lost_writes, resurrection
+from chaos.checkers.rules import convergence, health, lost_writes, resurrection
+from chaos.checkers.rules.fault_effects import check_lab
 from chaos.clusters.host.waiting import until
 from chaos.experiments.catalogue.regions import REGION_NODES, SIDES
 from chaos.experiments.experiment import Experiment, each_trial
@@ -86,7 +87,7 @@ class SmallDisks(Experiment):
     )
     expect = (check_free_space,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         down = Fault.of("kill", NODES[2])
         cut = Fault.of("split", *SIDES.values(), how=preferred(cuts))
         return tuple(
@@ -137,8 +138,8 @@ class SmallDisks(Experiment):
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
         """Hints are dropped for space, and reads across regions may be stale."""
-        checks = (fault_effects.check_probes, fault_effects.check, lost_writes.check)
-        return [f(trial) for f in (*checks, resurrection.check, convergence.check, health.check)]
+        checks = (lost_writes.check, resurrection.check, convergence.check, health.check)
+        return (*check_lab(trial), *(check(trial) for check in checks))
 
 
 class _Writer:

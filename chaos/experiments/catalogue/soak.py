@@ -8,6 +8,7 @@ from chaos.checkers.findings import Finding, Measurement, Table, observe
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY_ONE
 from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.recordings.windows import TAIL_S
 from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.staleness import check_reads, staleness_by_mode, sum_staleness
@@ -15,7 +16,7 @@ from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter
 from chaos.checkers.support.objects import group_by_key
 from chaos.experiments.catalogue.soak_plan import ROUND_S, SPARE, draw_rounds
 from chaos.experiments.experiment import Experiment, all_trials, each_trial
-from chaos.experiments.measurements.availability import TAIL_S, blame_unanswered
+from chaos.experiments.measurements.availability import blame_unanswered
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan, crew
 from chaos.experiments.trial.run_plan import play
@@ -136,7 +137,6 @@ class Soak(Experiment):
 
     id = "E27"
     name = "soak"
-    title = "Whatever a seed says"
     hypothesis = (
         "The store keeps its promises under any combination of faults, and recovers by itself once"
         " they have ended."
@@ -164,7 +164,7 @@ class Soak(Experiment):
     def command(self) -> str:
         return f"dynamo chaos soak --duration-s {self._duration_s:g}"
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         ways = [CutKind(cut) for cut in cuts] or tuple(CutKind)
         rounds = draw_rounds(seed, self._duration_s, [client.name for client in CREW], ways)
         return tuple(

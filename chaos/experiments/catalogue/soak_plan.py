@@ -18,12 +18,7 @@ from chaos.experiments.trial.plan import NODES, LoadSpec, MembershipChange, in_e
 from chaos.faults.fault import Fault
 from chaos.faults.generator import CUT_SHAPES, FaultTarget
 from chaos.faults.links import CutKind
-from chaos.faults.schedule import (
-    STUTTER_PERIOD_S,
-    KillTrigger,
-    ScheduledFault,
-    stutter,
-)
+from chaos.faults.schedule import STUTTER_PERIOD_S, KillTrigger, ScheduledFault, stutter
 from chaos.workloads.blind import BlindWrites
 from chaos.workloads.cart import ShoppingCarts
 from chaos.workloads.claims import NameClaims

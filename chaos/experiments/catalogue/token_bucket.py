@@ -7,10 +7,10 @@ from chaos.checkers.findings import Finding, Measurement, observe
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.commands import RedisCommand
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import detected_window, fault_window
+from chaos.checkers.recordings.windows import fault_window, steady_window
 from chaos.checkers.rules import commands
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import TAIL_S, longest_outage_s
+from chaos.experiments.measurements.availability import longest_outage_s
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import AROUND_S, NODES, ClientPlan, TrialPlan, in_each
 from chaos.experiments.trial.run_plan import traffics_of
@@ -34,12 +34,12 @@ SERVED_AGAIN: Final = Rule("the key is served again within a second of the kill"
 @each_trial
 def check_calls_answered(trial: Trial) -> Iterator[Finding]:
     """How many calls the nodes that ran have answered, and the longest time without an answer."""
-    whole, known = fault_window(trial), detected_window(trial)
+    whole, known = fault_window(trial), steady_window(trial)
     if whole is None or known is None:
         yield ANSWERED.judge(trial, unknown="no fault")
         return
     nodes = [node for node in trial.head.nodes if node not in trial.head.faults[0].targets]
-    late = list(known._replace(until_s=known.until_s - TAIL_S).select(trial))
+    late = list(known.select(trial))
     shares = {node: percent_answered(op for op in late if op.node == node) or 0.0 for node in nodes}
     numbers = {f"through_{node}_percent": share for node, share in shares.items()}
     yield ANSWERED.judge(
@@ -79,7 +79,7 @@ class TokenBucketCalls(Experiment):
     safety = (check_tokens_unique,)
     expect = (check_calls_answered,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         titles = {cut: f"one link is {PAST[CutKind(cut)]}" for cut in cuts}
         options = {"keys": 1, "database": 0, "verbs": (RedisCommand.TAKE,)}
         return tuple(

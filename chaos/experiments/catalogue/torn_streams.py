@@ -9,10 +9,10 @@ from chaos.checkers.findings import Finding, Measurement, Observation, Table, me
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import Window, fault_window, requests_in
+from chaos.checkers.recordings.windows import TAIL_S, Window, fault_window, requests_in
 from chaos.clusters.host.open_files import open_files
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measurements.availability import TAIL_S, blame_unanswered
+from chaos.experiments.measurements.availability import blame_unanswered
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
 from chaos.experiments.trial.run_plan import play
@@ -94,7 +94,7 @@ class TornStreams(Experiment):
     predicted = "Errors of many kinds meanwhile, none afterwards."
     expect = (check_errors_and_recovery,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         among = all_links(NODES)
         links = all_links(NODES, [client.name for client in crew({"all": NODES})])
         plan = TrialPlan(

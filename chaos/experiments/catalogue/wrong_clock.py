@@ -104,7 +104,7 @@ class WrongClock(Experiment):
     )
     expect = (measure_surviving_writes,)
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
             TrialPlan(
                 name=preferred(cuts),

@@ -8,14 +8,10 @@ from chaos.checkers.findings import Availability, Findings, collect_findings, ob
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions import availability as predictions
 from chaos.checkers.predictions.availability import READ, WRITE, Reaches
+from chaos.checkers.recordings import windows
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import (
-    Window,
-    detected_window,
-    requests_in,
-    undetected_window,
-)
+from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.arrivals import OVERFULL
 from chaos.report.times import percent_answered, quantile
 from chaos.workloads.workload import PRELOAD
@@ -25,8 +21,6 @@ ASKED: Final = Rule(
     "every mode had requests on every side during the fault", "group", needs_cases=True
 )
 
-TAIL_S: Final = 0.3
-"""The end of a fault is left out: a request that begins there may be answered after it."""
 
 ACTIONS: Final[Mapping[str, Sequence[Action]]] = {
     READ: (Action.GET,),
@@ -82,7 +76,9 @@ def all_up_since_s(trial: Trial, from_s: float) -> float | None:
     return since_s
 
 
-def check_predicted_availability(trials: Sequence[Trial], *, tail_s: float = TAIL_S) -> Findings:
+def check_predicted_availability(
+    trials: Sequence[Trial], *, tail_s: float = windows.TAIL_S
+) -> Findings:
     """Compares the requests answered during a fault with what the keys' placement allows."""
     rows = measure_availability(trials, tail_s=tail_s)
     rules = [check_all_sides_asked(trial, rows) for trial in trials if trial.head.faults]
@@ -90,7 +86,7 @@ def check_predicted_availability(trials: Sequence[Trial], *, tail_s: float = TAI
 
 
 def measure_availability(
-    trials: Iterable[Trial], reaches: Reaches | None = None, *, tail_s: float = TAIL_S
+    trials: Iterable[Trial], reaches: Reaches | None = None, *, tail_s: float = windows.TAIL_S
 ) -> tuple[Availability, ...]:
     """The percentage of each side's requests that were answered once a fault was detected.
 
@@ -118,12 +114,11 @@ def _row(
     def asked(window: Window | None) -> list[Operation]:
         return [
             op
-            for op in requests_in(trial, window)
+            for op in windows.requests_in(trial, window)
             if (op.mode, op.side) == group and op.action in ACTIONS[action] and op.error != OVERFULL
         ]
 
-    known = detected_window(trial)
-    counted = asked(known and known._replace(until_s=known.until_s - tail_s))
+    counted = asked(windows.steady_window(trial, tail_s))
     measured = percent_answered(counted)
     if measured is None:
         return None
@@ -133,7 +128,7 @@ def _row(
         side=side,
         action=action,
         measured=measured,
-        measured_before=percent_answered(asked(undetected_window(trial))),
+        measured_before=percent_answered(asked(windows.undetected_window(trial))),
         predicted=predictions.predicted_percent(
             predictions.count_targets(counted, action), trial.head.placements, mode, action, reaches
         ),

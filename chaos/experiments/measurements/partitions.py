@@ -7,17 +7,12 @@ from chaos.checkers.findings import Finding, Measurement, Table, observe
 from chaos.checkers.predictions.availability import count_targets, predicted_percent, reach_in_trial
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window, detected_window, requests_in
-from chaos.checkers.rules.staleness import (
-    ReadCheck,
-    check_reads,
-    reads_in_window,
-    staleness_by_mode,
-    staleness_by_side,
-)
+from chaos.checkers.recordings.windows import detected_window, requests_in, steady_window
+from chaos.checkers.rules import staleness
+from chaos.checkers.rules.staleness import ReadCheck
 from chaos.checkers.support.counters import counter_rise
 from chaos.experiments.experiment import all_trials, each_trial
-from chaos.experiments.measurements.availability import ACTIONS, TAIL_S
+from chaos.experiments.measurements.availability import ACTIONS
 from chaos.report.times import percent_answered
 
 OPINIONS: Final = ("opinions_changed_total",)
@@ -25,15 +20,9 @@ OPINIONS: Final = ("opinions_changed_total",)
 _LOOKS_MIN: Final = 3
 
 
-def steady_split_window(trial: Trial) -> Window | None:
-    """While every node had detected the split, without the very end."""
-    window = detected_window(trial)
-    return window and window._replace(until_s=window.until_s - TAIL_S)
-
-
 def tabulate_by_node(trial: Trial, action: str) -> Table:
     """The percentage of requests that each node answered, beside the prediction."""
-    window, reaches = steady_split_window(trial), reach_in_trial(trial)
+    window, reaches = steady_window(trial), reach_in_trial(trial)
     asked = [op for op in requests_in(trial, window) if op.action in ACTIONS[action]]
 
     def cell(node: str, mode: ConsistencyMode) -> tuple[float | None, float | None]:
@@ -57,7 +46,7 @@ def tabulate_by_node(trial: Trial, action: str) -> Table:
 @all_trials
 def measure_stale_reads(trials: Sequence[Trial]) -> Iterator[Finding]:
     """How many percent of the reads on each side were stale once the split was detected."""
-    stale = staleness_by_mode(read for trial in trials for read in _seen(trial))
+    stale = staleness.staleness_by_mode(read for trial in trials for read in _seen(trial))
     yield observe(
         "Stale reads from the detection of the split to its end: {stale_percent:with}.",
         stale_percent={mode: of.percent for mode, of in stale.items() if of.stale},
@@ -65,7 +54,7 @@ def measure_stale_reads(trials: Sequence[Trial]) -> Iterator[Finding]:
     shares = {
         (trial.name, *group): (one.percent, one.reads)
         for trial in trials
-        for group, one in staleness_by_side(_seen(trial)).items()
+        for group, one in staleness.staleness_by_side(_seen(trial)).items()
     }
     sides = [(trial.name, side) for trial in trials for side in trial.head.sides]
     yield Table(
@@ -81,9 +70,13 @@ def measure_stale_reads(trials: Sequence[Trial]) -> Iterator[Finding]:
 
 
 def _seen(trial: Trial) -> Sequence[ReadCheck]:
-    window = steady_split_window(trial)
+    window = steady_window(trial)
     return (
-        reads_in_window(check_reads(trial.operations, trial.head.modes), *window) if window else ()
+        staleness.reads_in_window(
+            staleness.check_reads(trial.operations, trial.head.modes), *window
+        )
+        if window
+        else ()
     )
 
 

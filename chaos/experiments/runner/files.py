@@ -4,12 +4,12 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
+from chaos.checkers.recordings.recording import write_file
 from chaos.errors import SettingError
 from chaos.experiments.catalogue.index import find_experiments
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.file_format import validate_file
 from chaos.experiments.from_file import FileExperiment, build_experiment
-from chaos.report.build import write_file
 from dynamo.errors import ConfigError
 from dynamo.settings import read_toml
 

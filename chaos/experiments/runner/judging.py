@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Findings, Judgement, collect_findings, observe
+from chaos.checkers.findings import Anomalies, Findings, Judgement, collect_findings, observe
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_of_run
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
@@ -17,7 +17,6 @@ from chaos.checkers.support.messages import join_words
 from chaos.checkers.support.objects import select_conflicts
 from chaos.experiments.experiment import Experiment
 from chaos.faults.links import PAST, CutKind
-from chaos.report.notes import Anomalies
 from chaos.report.sentences import describe_comparison
 
 AS_PREDICTED: Final = Rule("measurements match the predictions", "prediction")

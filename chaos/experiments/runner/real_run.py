@@ -89,7 +89,7 @@ class RunRequest:
     wiring: Wiring
 
     def plans(self) -> tuple[TrialPlan, ...]:
-        return self.experiment.trials(self.cuts, self.seed)
+        return self.experiment.plan_trials(self.cuts, self.seed)
 
 
 async def run(

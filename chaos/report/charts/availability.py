@@ -6,18 +6,8 @@ from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
 from chaos.checkers.findings import Availability
-from chaos.report.style import (
-    ANSWERED,
-    FAIL,
-    MUTED,
-    WIDTH_IN,
-    Chart,
-    Tooltips,
-    add_panel,
-    hide_axes,
-    make_figure,
-    write_text,
-)
+from chaos.report import style
+from chaos.report.style import Chart, Tooltips
 from chaos.report.tables import format_table
 from chaos.report.words import NOTHING, format_number
 
@@ -40,7 +30,7 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
     shelves = _shelves(found, trials)
     height_in = _HEAD_IN + _CELL_IN * len(modes) + _GAP_IN
     widest_in = max(sum(_width_in(found, trial) for trial in shelf) for shelf in shelves)
-    figure, tips = make_figure(height_in * len(shelves), _NAMES_IN + widest_in), Tooltips()
+    figure, tips = style.make_figure(height_in * len(shelves), _NAMES_IN + widest_in), Tooltips()
     for number_, shelf in enumerate(shelves):
         left_in = _NAMES_IN
         for place, trial in enumerate(shelf):
@@ -49,7 +39,7 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
             width_in = _width_in(found, trial)
             top_in = height_in * number_ + _HEAD_IN
             box = {"height_in": _CELL_IN * len(modes), "width_in": width_in - _GAP_IN}
-            axes = add_panel(figure, top_in=top_in, left_in=left_in, **box)
+            axes = style.add_panel(figure, top_in=top_in, left_in=left_in, **box)
             _draw(axes, cells, modes, columns, tips, named=place == 0)
             axes.set_title(trial, pad=36)
             left_in += width_in
@@ -94,7 +84,7 @@ def _shelves(found: Sequence[Availability], trials: Sequence[str]) -> list[list[
     used_in = _NAMES_IN
     for trial in trials:
         width_in = _width_in(found, trial)
-        if shelves[-1] and used_in + width_in > WIDTH_IN:
+        if shelves[-1] and used_in + width_in > style.WIDTH_IN:
             shelves.append([])
             used_in = _NAMES_IN
         shelves[-1].append(trial)
@@ -111,7 +101,7 @@ def _draw(
     *,
     named: bool,
 ) -> None:
-    hide_axes(axes)
+    style.hide_axes(axes)
     axes.set_xlim(0, len(columns))
     axes.set_ylim(len(modes), 0)
     for cell in cells:
@@ -119,9 +109,11 @@ def _draw(
         _draw_cell(axes, cell, column, modes.index(cell.mode), tips)
     for column, (side, action) in enumerate(columns):
         place = (column + 0.5, 0)
-        write_text(axes, f"{side}\n{action}s", place, (0, 4), ha="center", va="bottom", color=MUTED)
+        style.write_text(
+            axes, f"{side}\n{action}s", place, (0, 4), ha="center", va="bottom", color=style.MUTED
+        )
     for row, mode in enumerate(modes if named else ()):
-        write_text(axes, mode, (0, row + 0.5), (-8, 0), ha="right", va="center")
+        style.write_text(axes, mode, (0, row + 0.5), (-8, 0), ha="right", va="center")
 
 
 def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tooltips) -> None:
@@ -130,8 +122,8 @@ def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tool
         (column + 0.02, row + 0.03),
         0.96,
         0.94,
-        facecolor=ANSWERED(cell.measured / 100),
-        edgecolor=FAIL if off else "none",
+        facecolor=style.ANSWERED(cell.measured / 100),
+        edgecolor=style.FAIL if off else "none",
         linewidth=2 if off else 0,
     )
     axes.add_patch(box)
@@ -142,7 +134,9 @@ def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tool
     below = NOTHING if cell.predicted is None else f"pred. {format_number(cell.predicted)}"
     for text, up_pt, size in ((above, 4, 9.2), (below, -6.5, 7.6)):
         place = (column + 0.5, row + 0.5)
-        write_text(axes, text, place, (0, up_pt), ha="center", va="center", size=size, color=colour)
+        style.write_text(
+            axes, text, place, (0, up_pt), ha="center", va="center", size=size, color=colour
+        )
 
 
 def _row(one: Availability) -> dict[str, str]:

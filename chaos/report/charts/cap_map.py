@@ -13,6 +13,7 @@ from matplotlib.lines import Line2D
 from chaos.checkers.findings import CapDot
 from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
 from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
+from chaos.report import style
 from chaos.report.cap_table import (
     COLUMNS,
     LWW,
@@ -26,19 +27,7 @@ from chaos.report.cap_table import (
     quorum_of,
     rank_quorums,
 )
-from chaos.report.style import (
-    INK,
-    LINE,
-    LOST,
-    MUTED,
-    OK,
-    PAPER,
-    Chart,
-    Tooltips,
-    add_panel,
-    make_figure,
-    write_text,
-)
+from chaos.report.style import Chart, Tooltips
 from chaos.report.tables import format_table
 from chaos.report.words import printable
 
@@ -66,9 +55,9 @@ class _Mark(NamedTuple):
     shift: float
 
 
-_SIBLINGS: Final = _Mark("keeps both writes (siblings)", "o", OK, -0.21)
-_LAST_WRITE: Final = _Mark("keeps the last one (lww)", "D", LOST, 0.21)
-_ORDERED: Final = _Mark("orders them (Redis keys)", "s", INK, 0)
+_SIBLINGS: Final = _Mark("keeps both writes (siblings)", "o", style.OK, -0.21)
+_LAST_WRITE: Final = _Mark("keeps the last one (lww)", "D", style.LOST, 0.21)
+_ORDERED: Final = _Mark("orders them (Redis keys)", "s", style.INK, 0)
 
 
 def draw_cap_map(dots: Sequence[CapDot]) -> Chart | None:
@@ -80,7 +69,7 @@ def draw_cap_map(dots: Sequence[CapDot]) -> Chart | None:
     faults, rows = tuple(dict.fromkeys(dot.fault for dot in shown)), rank_quorums(shown)
     lww = [dot for dot in shown if _mark(dot) is _LAST_WRITE]
     panel_in = _HEAD_IN + _ROW_IN * len(rows) + _AXIS_IN
-    figure, tips = make_figure(panel_in * len(faults) + _NOTE_IN), Tooltips()
+    figure, tips = style.make_figure(panel_in * len(faults) + _NOTE_IN), Tooltips()
     for place, fault in enumerate(faults):
         columns = _columns(figure, panel_in * place + _HEAD_IN, rows)
         _name(columns[0], f"CAP map: {'no fault' if fault == QUIET else printable(fault)}")
@@ -91,8 +80,8 @@ def draw_cap_map(dots: Sequence[CapDot]) -> Chart | None:
                 y = rows.index(quorum_of(dot)) + 0.5 + _mark(dot).shift * has_two
                 _draw(axes, y, column, dot, quiet.get(dot.mode), tips)
     note = _note(shown, has_calm=bool(quiet))
-    write_text(
-        columns[0], note, (0, 0), (_NAME_LEFT_PT, -25), "xy", va="top", size=8.4, color=MUTED
+    style.write_text(
+        columns[0], note, (0, 0), (_NAME_LEFT_PT, -25), "xy", va="top", size=8.4, color=style.MUTED
     )
     return Chart(
         name="cap-map",
@@ -129,24 +118,24 @@ def _columns(figure: Figure, top_in: float, rows: Sequence[str]) -> list[Axes]:
     for place, column in enumerate(COLUMNS):
         left_in = _LEFT_IN + place * (_COLUMN_IN + _GAP_IN)
         height_in = _ROW_IN * len(rows)
-        axes = add_panel(
+        axes = style.add_panel(
             figure, top_in=top_in, height_in=height_in, left_in=left_in, width_in=_COLUMN_IN
         )
         axes.set_title(column.heading, pad=17)
-        write_text(axes, column.meaning, (0, 1), (0, 5), "xy", size=8.6, color=MUTED)
+        style.write_text(axes, column.meaning, (0, 1), (0, 5), "xy", size=8.6, color=style.MUTED)
         axes.set_xlim(-2, _PERCENT_MAX)
         axes.set_xticks([0, 50, 100], ["0", "50", "100 %"])
         axes.set_ylim(len(rows), 0)
         axes.set_yticks([row + 0.5 for row in range(len(rows))], [] if place else names)
-        axes.tick_params(axis="y", length=0, labelcolor=INK, labelsize=9)
-        axes.hlines(range(1, len(rows)), -2, _PERCENT_MAX, color=LINE, linewidth=0.5)
+        axes.tick_params(axis="y", length=0, labelcolor=style.INK, labelsize=9)
+        axes.hlines(range(1, len(rows)), -2, _PERCENT_MAX, color=style.LINE, linewidth=0.5)
         columns.append(axes)
     return columns
 
 
 def _name(axes: Axes, fault: str) -> None:
-    write_text(axes, fault, (0, 1), (_NAME_LEFT_PT, 37), "xy", size=11.5, weight="bold")
-    write_text(axes, "R/W", (0, 1), (-40, 5), "xy", size=8.6, color=MUTED)
+    style.write_text(axes, fault, (0, 1), (_NAME_LEFT_PT, 37), "xy", size=11.5, weight="bold")
+    style.write_text(axes, "R/W", (0, 1), (-40, 5), "xy", size=8.6, color=style.MUTED)
 
 
 def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -> None:
@@ -156,7 +145,7 @@ def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -
         for one in (_SIBLINGS, _LAST_WRITE, _ORDERED)
         if one in used
     ]
-    marks += [("without the fault", "D", MUTED, PAPER)] if has_calm else []
+    marks += [("without the fault", "D", style.MUTED, style.PAPER)] if has_calm else []
     axes.legend(
         handles=[
             Line2D([], [], ls="none", marker=shape, ms=5, color=edge, mfc=face, label=text)
@@ -191,10 +180,12 @@ def _draw(
     low, high = column.interval_of(dot) or (here, here)
     axes.hlines(y, low, high, color=mark.colour, linewidth=_BAR_PT, alpha=_BAR_ALPHA)
     if before:
-        axes.plot(before, y, mark.shape, markersize=3.5, markerfacecolor=PAPER, color=mark.colour)
+        axes.plot(
+            before, y, mark.shape, markersize=3.5, markerfacecolor=style.PAPER, color=mark.colour
+        )
     tips.attach(axes.plot(here, y, mark.shape, markersize=5, color=mark.colour)[0], _row(dot))
-    at, ink = (max(high, before), y), INK if here else MUTED
-    write_text(
+    at, ink = (max(high, before), y), style.INK if here else style.MUTED
+    style.write_text(
         axes, format_cost(dot, column), at, (6, 0), va="center_baseline", size=7.6, color=ink
     )
 

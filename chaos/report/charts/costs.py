@@ -6,17 +6,8 @@ from typing import Final, NamedTuple
 from matplotlib.figure import Figure
 
 from chaos.checkers.findings import FaultCost, JobCounts
-from chaos.report.style import (
-    FAIL,
-    MUTED,
-    OK,
-    WIDTH_IN,
-    Chart,
-    add_panel,
-    hide_axes,
-    make_figure,
-    write_text,
-)
+from chaos.report import style
+from chaos.report.style import Chart
 from chaos.report.tables import format_table
 
 _ROW_IN: Final = 0.27
@@ -69,35 +60,42 @@ def draw_costs(found: Sequence[FaultCost]) -> Chart | None:
     faults = tuple(dict.fromkeys(cost.fault for cost in found))
     notes = {cost.store: cost.setup for cost in found if cost.setup} | _TERMS
     rows_in = _GROUP_IN * len(faults) + _ROW_IN * len(found)
-    figure = make_figure(_HEAD_IN + rows_in + _NOTE_IN * (len(notes) + 1) + _GAP_IN)
-    width_in, top_in = (WIDTH_IN - _NAMES_IN) / len(_COLUMNS), _HEAD_IN
+    figure = style.make_figure(_HEAD_IN + rows_in + _NOTE_IN * (len(notes) + 1) + _GAP_IN)
+    width_in, top_in = (style.WIDTH_IN - _NAMES_IN) / len(_COLUMNS), _HEAD_IN
     for fault in faults:
         rows = [cost for cost in found if cost.fault == fault]
         top_in += _GROUP_IN
         for place, column in enumerate(_COLUMNS):
             left_in, height_in = _NAMES_IN + place * width_in, _ROW_IN * len(rows)
-            axes = add_panel(
+            axes = style.add_panel(
                 figure, top_in=top_in, height_in=height_in, left_in=left_in, width_in=width_in
             )
-            hide_axes(axes)
+            style.hide_axes(axes)
             longest = max(length for cost in found for length, _ in column.bars(cost))
             axes.set(xlim=(0, 3 * longest or 1), ylim=(len(rows) - 0.5, -0.5))
-            axes.axvline(0, color=MUTED, linewidth=1.2)
+            axes.axvline(0, color=style.MUTED, linewidth=1.2)
             if fault == faults[0]:
-                write_text(axes, column.title, (0, 1), (0, 28), "xy", weight="bold", va="bottom")
+                style.write_text(
+                    axes, column.title, (0, 1), (0, 28), "xy", weight="bold", va="bottom"
+                )
             if place == 0:
                 at_pt = (-_NAMES_IN * 72 + 8, 6)
-                write_text(axes, f"The node in use is {fault}", (0, 1), at_pt, "xy", weight="bold")
+                style.write_text(
+                    axes, f"The node in use is {fault}", (0, 1), at_pt, "xy", weight="bold"
+                )
             for row, cost in enumerate(rows):
                 bars = column.bars(cost)
-                colour, thickness = OK if cost.store.startswith("dynamo") else FAIL, 0.8 / len(bars)
+                colour, thickness = (
+                    style.OK if cost.store.startswith("dynamo") else style.FAIL,
+                    0.8 / len(bars),
+                )
                 for number, (length, _) in enumerate(bars):
                     y = row + (number - (len(bars) - 1) / 2) * thickness
                     axes.barh(y, length, 0.9 * thickness, color=colour, alpha=1 - 0.5 * number)
                 label = " / ".join(label for _, label in bars)
-                write_text(axes, label, (max(bars)[0], row), (4, 0), va="center")
+                style.write_text(axes, label, (max(bars)[0], row), (4, 0), va="center")
                 if place == 0:
-                    write_text(axes, cost.store, (0, row), (-6, 0), ha="right", va="center")
+                    style.write_text(axes, cost.store, (0, row), (-6, 0), ha="right", va="center")
         top_in += height_in
     _explain(figure, top_in + _NOTE_IN, notes)
     rows_said = (
@@ -120,12 +118,12 @@ def draw_costs(found: Sequence[FaultCost]) -> Chart | None:
 
 def _explain(figure: Figure, top_in: float, notes: Mapping[str, str]) -> None:
     """A line for each name, so that the picture can stand alone."""
-    height_in, width_in = _NOTE_IN * len(notes), WIDTH_IN - _NAMES_IN
-    axes = add_panel(
+    height_in, width_in = _NOTE_IN * len(notes), style.WIDTH_IN - _NAMES_IN
+    axes = style.add_panel(
         figure, top_in=top_in, height_in=height_in, left_in=_NAMES_IN, width_in=width_in
     )
-    hide_axes(axes)
+    style.hide_axes(axes)
     axes.set(xlim=(0, 1), ylim=(len(notes) - 0.5, -0.5))
     for row, (name, meaning) in enumerate(notes.items()):
-        write_text(axes, name, (0, row), (-6, 0), ha="right", va="center")
-        write_text(axes, meaning, (0, row), (4, 0), va="center", color=MUTED)
+        style.write_text(axes, name, (0, row), (-6, 0), ha="right", va="center")
+        style.write_text(axes, meaning, (0, row), (4, 0), va="center", color=style.MUTED)

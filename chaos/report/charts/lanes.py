@@ -14,20 +14,8 @@ from matplotlib.axes import Axes
 from chaos.checkers.findings import RequestDiagram
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.recordings.values import named
-from chaos.report.style import (
-    INK,
-    LINE,
-    MUTED,
-    OUTCOME_COLOURS,
-    SHADE,
-    WIDTH_IN,
-    Chart,
-    Tooltips,
-    add_panel,
-    hide_axes,
-    make_figure,
-    write_text,
-)
+from chaos.report import style
+from chaos.report.style import Chart, Tooltips
 from chaos.report.times import fault_spans
 from chaos.report.words import printable, shorten
 
@@ -73,11 +61,13 @@ def draw_lanes(trial: Trial, shown: RequestDiagram, number: int) -> Chart | None
     if not operations:
         return None
     clock = _clock_of(operations)
-    width_in = WIDTH_IN - _LEFT_IN - _RIGHT_IN
+    width_in = style.WIDTH_IN - _LEFT_IN - _RIGHT_IN
     bars, levels = _placed(operations, clock, width_in)
     height_in = _LEVEL_IN * sum(levels.values()) + 0.06
-    figure, tips = make_figure(height_in + 0.75), Tooltips()
-    axes = add_panel(figure, top_in=0.2, height_in=height_in, left_in=_LEFT_IN, width_in=width_in)
+    figure, tips = style.make_figure(height_in + 0.75), Tooltips()
+    axes = style.add_panel(
+        figure, top_in=0.2, height_in=height_in, left_in=_LEFT_IN, width_in=width_in
+    )
     _draw(axes, trial, bars, levels, clock, frozenset(shown.highlight), tips)
     return Chart(
         name=f"{trial.name}-lanes-{number}",
@@ -168,12 +158,12 @@ def _draw(
     tips: Tooltips,
 ) -> None:
     tops = [sum(levels[below] for below in range(lane)) for lane in range(len(levels))]
-    hide_axes(axes)
+    style.hide_axes(axes)
     axes.set_xlim(-0.005, 1.005)
     axes.set_ylim(sum(levels.values()), 0)
     _shade(axes, trial, clock)
     for top in (*tops, sum(levels.values())):
-        axes.axhline(top, color=LINE, linewidth=0.8)
+        axes.axhline(top, color=style.LINE, linewidth=0.8)
     for bar in bars:
         _draw_bar(
             axes, bar, tops[bar.lane] + bar.level, clock, bar.operation.index in highlight, tips
@@ -188,7 +178,7 @@ def _shade(axes: Axes, trial: Trial, clock: _Clock) -> None:
     for span in fault_spans(trial):
         if span.until_s >= begin_s and span.from_s <= end_s:
             left, right = clock.place(span.from_s), clock.place(span.until_s)
-            axes.axvspan(left, right, facecolor=SHADE, zorder=-10)
+            axes.axvspan(left, right, facecolor=style.SHADE, zorder=-10)
 
 
 def _draw_bar(
@@ -201,20 +191,20 @@ def _draw_bar(
         max(right - left, 0.002),
         height=0.26,
         left=left,
-        facecolor=OUTCOME_COLOURS[operation.outcome],
+        facecolor=style.OUTCOME_COLOURS[operation.outcome],
         alpha=None if proves else 0.45,
-        edgecolor=INK if proves else "none",
+        edgecolor=style.INK if proves else "none",
         linewidth=1.6 if proves else 0,
     )
     tips.attach(box, _in_full(operation))
-    room = 1 - _LETTER_IN * len(bar.label) / (WIDTH_IN - _LEFT_IN - _RIGHT_IN)
+    room = 1 - _LETTER_IN * len(bar.label) / (style.WIDTH_IN - _LEFT_IN - _RIGHT_IN)
     axes.text(
         min(left, max(0.0, room)),
         top + 0.48,
         bar.label,
         fontsize=_FONT_PT,
         va="bottom",
-        color=INK,
+        color=style.INK,
         fontweight="bold" if proves else "normal",
     )
 
@@ -250,7 +240,7 @@ def _draw_contexts(axes: Axes, bars: Sequence[_Bar], tops: Sequence[int], clock:
             ),
             arrowprops={
                 "arrowstyle": "->",
-                "color": MUTED,
+                "color": style.MUTED,
                 "linewidth": 0.8,
                 "connectionstyle": "arc3,rad=-0.15",
             },
@@ -264,7 +254,7 @@ def _name_lanes(
     names = {bar.lane: bar.operation for bar in bars}
     for lane, operation in names.items():
         name = f"{printable(operation.client)}\n{printable(operation.side)}".strip()
-        write_text(
+        style.write_text(
             axes, name, (0, tops[lane] + levels[lane] / 2), (-8, 0), "x", ha="right", va="center"
         )
 

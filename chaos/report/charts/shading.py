@@ -6,16 +6,8 @@ from matplotlib.axes import Axes
 
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial
 from chaos.checkers.support.spans import outer_span
-from chaos.report.style import (
-    EDGE,
-    FAULT_COLOURS,
-    INK,
-    MUTED,
-    SHADE,
-    PanelRow,
-    Tooltips,
-    write_text,
-)
+from chaos.report import style
+from chaos.report.style import PanelRow, Tooltips
 from chaos.report.times import fault_spans, trial_end_s
 from chaos.report.words import format_number, printable, shorten
 from dynamo.core.reports.wording import pluralize
@@ -40,17 +32,17 @@ def shade_faults(axes: Axes, trial: Trial) -> None:
     for name in _SHOWN_MARKS:
         at_s = trial.head.mark_s(name)
         if at_s is not None:
-            axes.axvline(at_s, color=MUTED, linewidth=0.8, linestyle=(0, (3, 2)), zorder=-8)
+            axes.axvline(at_s, color=style.MUTED, linewidth=0.8, linestyle=(0, (3, 2)), zorder=-8)
 
 
 def tint_faults(axes: Axes, trial: Trial) -> None:
     """Only the tint and its edges."""
     for span in fault_spans(trial):
-        axes.axvspan(span.from_s, span.until_s, facecolor=SHADE, edgecolor="none", zorder=-10)
+        axes.axvspan(span.from_s, span.until_s, facecolor=style.SHADE, edgecolor="none", zorder=-10)
     for fault in trial.head.faults:
         for edge in (fault.began, fault.ended):
             if edge is not None:
-                axes.axvspan(edge.from_s, edge.until_s, color=EDGE, linewidth=0.8, zorder=-9)
+                axes.axvspan(edge.from_s, edge.until_s, color=style.EDGE, linewidth=0.8, zorder=-9)
 
 
 def make_fault_row(trial: Trial, tips: Tooltips) -> PanelRow | None:
@@ -63,7 +55,7 @@ def make_fault_row(trial: Trial, tips: Tooltips) -> PanelRow | None:
         axes.set_ylim(len(lanes), 0)
         axes.set_yticks([len(lanes) / 2], ["faults"])
         axes.spines["left"].set_visible(False)
-        axes.tick_params(bottom=False, left=False, labelcolor=INK)
+        axes.tick_params(bottom=False, left=False, labelcolor=style.INK)
         tint_faults(axes, trial)
         for number_, faults in enumerate(lanes.values()):
             _draw_lane(axes, faults, number_, trial_end_s(trial), tips)
@@ -84,7 +76,7 @@ def _lanes(faults: tuple[RecordedFault, ...]) -> dict[str, list[RecordedFault]]:
 def _draw_lane(
     axes: Axes, faults: list[RecordedFault], lane: int, end_s: float, tips: Tooltips
 ) -> None:
-    colour = FAULT_COLOURS.get(faults[0].kind, MUTED)
+    colour = style.FAULT_COLOURS.get(faults[0].kind, style.MUTED)
     for fault in faults:
         span = outer_span(fault, end_s)
         length_s = max(span.until_s - span.from_s, 0.002 * end_s)
@@ -103,7 +95,7 @@ def _name_lane(axes: Axes, faults: list[RecordedFault], lane: int, end_s: float)
     right = first.from_s > 0.5 * end_s
     at = (outer_span(faults[-1], end_s).until_s if right else first.from_s, lane + 0.5)
     ha, right_pt = ("right", -4) if right else ("left", 4)
-    write_text(
+    style.write_text(
         axes, shorten(printable(text), _LETTERS_MAX), at, (right_pt, 0), ha=ha, va="center", size=8
     )
 
@@ -131,6 +123,6 @@ def _name_moments(axes: Axes, trial: Trial) -> None:
             is_late = at_s > trial_end_s(trial) / 2
             text, ha = (f"{words} ↓", "right") if is_late else (f"↓ {words}", "left")
             offset_pt = (3 if is_late else -3, _MOMENT_PT if raised else 2)
-            write_text(
-                axes, text, (at_s, 1), offset_pt, "y", ha=ha, va="bottom", size=8, color=MUTED
+            style.write_text(
+                axes, text, (at_s, 1), offset_pt, "y", ha=ha, va="bottom", size=8, color=style.MUTED
             )

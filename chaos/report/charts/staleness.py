@@ -8,19 +8,8 @@ from matplotlib.ticker import FuncFormatter, NullLocator
 
 from chaos.checkers.findings import StalenessCurve, StalenessPoint
 from chaos.checkers.support.uncertainty import wilson_interval
-from chaos.report.style import (
-    FAIL,
-    INFO,
-    MUTED,
-    OK,
-    STALE,
-    Chart,
-    LegendLine,
-    Tooltips,
-    add_legend,
-    add_panel,
-    make_figure,
-)
+from chaos.report import style
+from chaos.report.style import Chart, LegendLine, Tooltips
 from chaos.report.tables import format_table
 from chaos.report.words import format_number
 
@@ -32,15 +21,15 @@ def draw_staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
     curves = [curve for curve in curves if curve.points]
     if not curves:
         return None
-    figure, tips = make_figure(_HEIGHT_IN + 0.75), Tooltips()
-    axes = add_panel(figure, top_in=0.2, height_in=_HEIGHT_IN)
+    figure, tips = style.make_figure(_HEIGHT_IN + 0.75), Tooltips()
+    axes = style.add_panel(figure, top_in=0.2, height_in=_HEIGHT_IN)
     key = []
-    for curve, colour in zip(curves, cycle((OK, FAIL, STALE, INFO))):
+    for curve, colour in zip(curves, cycle((style.OK, style.FAIL, style.STALE, style.INFO))):
         _draw(axes, curve, colour, tips)
         key.append(LegendLine(curve.mode, "●", colour))
     _axes(axes, curves)
-    key += [LegendLine(text, ink=MUTED) for text in ("", "dots: measured", "line: predicted")]
-    add_legend(axes, key)
+    key += [LegendLine(text, ink=style.MUTED) for text in ("", "dots: measured", "line: predicted")]
+    style.add_legend(axes, key)
     return Chart(
         name="staleness",
         heading="How soon reads see a write: measured and predicted",

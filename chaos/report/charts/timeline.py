@@ -9,44 +9,13 @@ from matplotlib.axes import Axes
 from matplotlib.colors import to_hex
 from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
+from chaos.checkers.findings import Anomalies
 from chaos.checkers.recordings.recording import Operation, Outcome, Sample, Trial
 from chaos.checkers.support.counters import hints_held
+from chaos.report import style, times
 from chaos.report.charts.shading import make_fault_row, shade_faults
-from chaos.report.notes import Anomalies
-from chaos.report.style import (
-    ANSWERED,
-    INK,
-    LINE,
-    LOST,
-    MUTED,
-    OK,
-    OUTCOME_COLOURS,
-    PAPER,
-    STALE,
-    Chart,
-    LegendLine,
-    PanelRow,
-    Tooltips,
-    add_legend,
-    stack_panels,
-    write_text,
-)
-from chaos.report.times import (
-    TimeBins,
-    answered_by_bin,
-    chart_start_s,
-    choose_windows,
-    fault_spans,
-    load_requests,
-    make_bins,
-    modes_of,
-    percent_answered,
-    quantile,
-    requests_of_side,
-    side_name,
-    sides_of,
-    trial_end_s,
-)
+from chaos.report.style import Chart, LegendLine, PanelRow, Tooltips
+from chaos.report.times import TimeBins
 from chaos.report.words import format_number
 
 _MARKERS = {Outcome.OK: ".", Outcome.INFO: "^", Outcome.FAIL: "x"}
@@ -65,7 +34,7 @@ _CURVE_IN = 0.62
 def draw_timeline(trial: Trial, notes: Anomalies) -> Chart | None:
     """None if the trial has neither requests nor samples."""
     tips = Tooltips()
-    sides = sides_of(trial) if load_requests(trial) else ()
+    sides = times.sides_of(trial) if times.load_requests(trial) else ()
     measured = [
         *(_latency_row(trial, side) for side in sides),
         *(_answered_row(trial, side) for side in sides),
@@ -80,8 +49,11 @@ def draw_timeline(trial: Trial, notes: Anomalies) -> Chart | None:
         name=f"{trial.name}-timeline",
         heading="What happened, second by second",
         description=f"{_in_words(trial)}{_repair_in_words(trial)}{_how_to_read(trial)}",
-        figure=stack_panels(
-            rows, from_s=chart_start_s(trial), until_s=trial_end_s(trial), names=modes_of(trial)
+        figure=style.stack_panels(
+            rows,
+            from_s=times.chart_start_s(trial),
+            until_s=times.trial_end_s(trial),
+            names=times.modes_of(trial),
         ),
         tips=tips,
     )
@@ -89,7 +61,7 @@ def draw_timeline(trial: Trial, notes: Anomalies) -> Chart | None:
 
 def _how_to_read(trial: Trial) -> str:
     text = ""
-    if load_requests(trial):
+    if times.load_requests(trial):
         text = (
             " Each dot is a request: when it was sent, and its latency, counted from when it was"
             " due. Below is the share of requests that were answered, mode by mode."
@@ -100,18 +72,20 @@ def _how_to_read(trial: Trial) -> str:
 
 
 def _in_words(trial: Trial) -> str:
-    operations, counted_in = load_requests(trial), choose_windows(trial)
+    operations, counted_in = times.load_requests(trial), times.choose_windows(trial)
     if not operations:
         return "Clients sent no request; the curves are what the nodes reported."
     shares = [
-        f"{side_name(trial, side)} {format_number(answered, '%')}"
-        for side in sides_of(trial)
-        if (answered := percent_answered(requests_of_side(operations, side), counted_in))
+        f"{times.side_name(trial, side)} {format_number(answered, '%')}"
+        for side in times.sides_of(trial)
+        if (
+            answered := times.percent_answered(times.requests_of_side(operations, side), counted_in)
+        )
         is not None
     ]
     if not shares:
         return f"Clients sent no request {counted_in.description}."
-    when = f" ({counted_in.spans[0].description})" if len(fault_spans(trial)) == 1 else ""
+    when = f" ({counted_in.spans[0].description})" if len(times.fault_spans(trial)) == 1 else ""
     return f"Requests answered {counted_in.description}{when}, in all modes: {', '.join(shares)}."
 
 
@@ -128,7 +102,7 @@ def _repair_in_words(trial: Trial) -> str:
 
 
 def _latency_row(trial: Trial, side: str) -> PanelRow:
-    operations = requests_of_side(load_requests(trial), side)
+    operations = times.requests_of_side(times.load_requests(trial), side)
 
     def draw(axes: Axes) -> None:
         axes.set_yscale("log")
@@ -137,9 +111,9 @@ def _latency_row(trial: Trial, side: str) -> PanelRow:
         for outcome in Outcome:
             _scatter(axes, [one for one in operations if one.outcome is outcome], outcome)
         _latency_axis(axes, [one.latency_s for one in operations])
-        add_legend(axes, _key_of_outcomes(operations))
+        style.add_legend(axes, _key_of_outcomes(operations))
 
-    return PanelRow(f"Latency, {side_name(trial, side)}", _LATENCY_IN, draw)
+    return PanelRow(f"Latency, {times.side_name(trial, side)}", _LATENCY_IN, draw)
 
 
 def _scatter(axes: Axes, operations: Sequence[Operation], outcome: Outcome) -> None:
@@ -150,7 +124,7 @@ def _scatter(axes: Axes, operations: Sequence[Operation], outcome: Outcome) -> N
         marker=_MARKERS[outcome],
         markersize=_SIZES[outcome],
         markeredgewidth=0.8 if outcome is Outcome.FAIL else 0,
-        color=OUTCOME_COLOURS[outcome],
+        color=style.OUTCOME_COLOURS[outcome],
         alpha=0.45 if outcome is Outcome.OK else 0.7,
         rasterized=True,  # thousands of shapes would make the page slow and large
     )
@@ -174,13 +148,13 @@ def _key_of_outcomes(operations: Sequence[Operation]) -> list[LegendLine]:
         latencies_s = [one.latency_s for one in operations if one.outcome is outcome]
         if latencies_s:
             text = f"{_MEANINGS[outcome]}: {len(latencies_s):,}"
-            key.append(LegendLine(text, _SIGNS[outcome], OUTCOME_COLOURS[outcome]))
-            key.append(LegendLine(_quantiles(latencies_s), " ", ink=MUTED))
+            key.append(LegendLine(text, _SIGNS[outcome], style.OUTCOME_COLOURS[outcome]))
+            key.append(LegendLine(_quantiles(latencies_s), " ", ink=style.MUTED))
     return key
 
 
 def _quantiles(latencies_s: Sequence[float]) -> str:
-    p50_s, p99_s = quantile(latencies_s, 0.5), quantile(latencies_s, 0.99)
+    p50_s, p99_s = times.quantile(latencies_s, 0.5), times.quantile(latencies_s, 0.99)
     return f"p50 {_rounded(p50_s or 0.0)}, p99 {_rounded(p99_s or 0.0)}"
 
 
@@ -191,25 +165,32 @@ def _rounded(value_s: float) -> str:
 
 
 def _answered_row(trial: Trial, side: str) -> PanelRow:
-    operations, modes = requests_of_side(load_requests(trial), side), modes_of(trial)
-    bins, counted_in = make_bins(trial_end_s(trial)), choose_windows(trial)
+    operations, modes = (
+        times.requests_of_side(times.load_requests(trial), side),
+        times.modes_of(trial),
+    )
+    bins, counted_in = times.make_bins(times.trial_end_s(trial)), times.choose_windows(trial)
 
     def draw(axes: Axes) -> None:
         by_mode = {mode: [one for one in operations if one.mode == mode] for mode in modes}
-        shares = {mode: answered_by_bin(asked, bins) for mode, asked in by_mode.items()}
+        shares = {mode: times.answered_by_bin(asked, bins) for mode, asked in by_mode.items()}
         _strips(axes, [bin_ * bins.step_s for bin_ in range(bins.count + 1)], shares)
         shade_faults(axes, trial)
         for place, asked in enumerate(by_mode.values()):
-            share = format_number(percent_answered(asked, counted_in), "%")
-            write_text(axes, share, (1, place + 0.5), (8, 0), "x", va="center", size=8.6)
-        write_text(axes, counted_in.description, (1, 1), (8, 5), "xy", size=8, color=MUTED)
+            share = format_number(times.percent_answered(asked, counted_in), "%")
+            style.write_text(axes, share, (1, place + 0.5), (8, 0), "x", va="center", size=8.6)
+        style.write_text(
+            axes, counted_in.description, (1, 1), (8, 5), "xy", size=8, color=style.MUTED
+        )
 
-    return PanelRow(f"Answered, {side_name(trial, side)}", _STRIP_IN * len(modes), draw)
+    return PanelRow(f"Answered, {times.side_name(trial, side)}", _STRIP_IN * len(modes), draw)
 
 
 def _silence_row(trial: Trial) -> PanelRow | None:
     """The links between nodes that carried no reply between two samples; None if all always did."""
-    samples = [one for one in trial.samples if one.link_bytes and one.at_s >= chart_start_s(trial)]
+    samples = [
+        one for one in trial.samples if one.link_bytes and one.at_s >= times.chart_start_s(trial)
+    ]
     carried = {
         link: [
             100 * (after.link_bytes.get(link) != before.link_bytes.get(link))
@@ -226,7 +207,9 @@ def _silence_row(trial: Trial) -> PanelRow | None:
         _strips(axes, [sample.at_s for sample in samples], silent)
         shade_faults(axes, trial)
         key = (("no reply", 0.0), ("replies", 1.0))
-        add_legend(axes, [LegendLine(text, "■", to_hex(ANSWERED(share))) for text, share in key])
+        style.add_legend(
+            axes, [LegendLine(text, "■", to_hex(style.ANSWERED(share))) for text, share in key]
+        )
 
     return PanelRow(
         "Links that fell silent (n1>n2: n1 asks n2)", _LINK_IN * max(len(silent), 2), draw
@@ -238,23 +221,25 @@ def _strips(
 ) -> None:
     """A named strip for each series of percentages, which lie between these instants."""
     cells, rows = np.array([*shares.values()], dtype=float), np.arange(len(shares) + 1)
-    axes.pcolormesh(edges_s, rows, cells, cmap=ANSWERED, clim=(0, 100), zorder=-7, rasterized=True)
+    axes.pcolormesh(
+        edges_s, rows, cells, cmap=style.ANSWERED, clim=(0, 100), zorder=-7, rasterized=True
+    )
     for place in rows[1:-1]:
-        axes.axhline(place, color=PAPER, linewidth=1.5)
+        axes.axhline(place, color=style.PAPER, linewidth=1.5)
     axes.set_ylim(len(shares), 0)
     axes.set_yticks(rows[:-1] + 0.5, [*shares])
-    axes.tick_params(axis="y", length=0, labelcolor=INK)
+    axes.tick_params(axis="y", length=0, labelcolor=style.INK)
     axes.spines["left"].set_visible(False)
 
 
 def _curve_rows(trial: Trial, notes: Anomalies) -> list[PanelRow]:
     rows = [
-        _rate_row(trial, "Stale reads a second", notes.stale, STALE),
+        _rate_row(trial, "Stale reads a second", notes.stale, style.STALE),
         _rate_row(
-            trial, "Writes a second that were acknowledged and lost", notes.lost or None, LOST
+            trial, "Writes a second that were acknowledged and lost", notes.lost or None, style.LOST
         ),
-        _sampled_row(trial, "Hints held, all nodes together", _hints, OK),
-        _sampled_row(trial, _divergent_title(trial), attrgetter("divergent"), LOST),
+        _sampled_row(trial, "Hints held, all nodes together", _hints, style.OK),
+        _sampled_row(trial, _divergent_title(trial), attrgetter("divergent"), style.LOST),
         _siblings_row(trial),
     ]
     return [row for row in rows if row is not None]
@@ -283,25 +268,25 @@ def _rate_row(
     trial: Trial, title: str, indexes: frozenset[int] | None, colour: str
 ) -> PanelRow | None:
     """When these requests were sent; None if nobody looked for them."""
-    if indexes is None or not load_requests(trial):
+    if indexes is None or not times.load_requests(trial):
         return None
-    bins = make_bins(trial_end_s(trial))
+    bins = times.make_bins(times.trial_end_s(trial))
     counts = [0] * bins.count
-    for operation in load_requests(trial):
+    for operation in times.load_requests(trial):
         counts[bins.index(operation.invoked_s)] += operation.index in indexes
     rates = [count / bins.step_s for count in counts]
     return _binned_row(trial, title, bins, rates, colour)
 
 
 def _siblings_row(trial: Trial) -> PanelRow | None:
-    bins = make_bins(trial_end_s(trial))
+    bins = times.make_bins(times.trial_end_s(trial))
     most: list[int] = [0] * bins.count
-    for operation in load_requests(trial):
+    for operation in times.load_requests(trial):
         index = bins.index(operation.returned_s)
         most[index] = max(most[index], len(operation.shown or ()))
     if max(most) < 2:
         return None
-    return _binned_row(trial, "Siblings: most values in one answer", bins, most, INK)
+    return _binned_row(trial, "Siblings: most values in one answer", bins, most, style.INK)
 
 
 def _binned_row(
@@ -320,10 +305,10 @@ def _curve(axes: Axes, trial: Trial, points: Sequence[tuple[float, float]], colo
     shade_faults(axes, trial)
     axes.fill_between(at_s, values, step="post", color=colour, alpha=0.18, linewidth=0)
     axes.step(at_s, values, where="post", color=colour)
-    axes.axhline(0, color=LINE, linewidth=0.8)
+    axes.axhline(0, color=style.LINE, linewidth=0.8)
     words = (
         (f"at most {format_number(highest)}", f"last {format_number(values[-1])}")
         if highest
         else ("none",)
     )
-    add_legend(axes, [LegendLine(text, ink=MUTED) for text in words])
+    style.add_legend(axes, [LegendLine(text, ink=style.MUTED) for text in words])

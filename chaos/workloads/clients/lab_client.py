@@ -6,7 +6,7 @@ A write without a clear answer, and any request that never returned, is recorded
 
 import asyncio
 import copy
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, NamedTuple, Self, TypeVar, cast
 
-import msgspec
+from msgspec.structs import replace
 
 from chaos.checkers.recordings.expiry import TOUCH
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
@@ -101,30 +101,21 @@ class RequestLog:
         self.clock_s = clock_s
         self.lists: list[KeyList] = []
         self.acknowledged = asyncio.Event()
-        self._invoked = 0
-        self._returned: list[Operation] = []
-        self._under_way: dict[int, Operation] = {}
-        self._writes: dict[str, int] = {}
-        self._remarks: dict[int, str] = {}
+        self._operations: list[Operation] = []
+        self._under_way: set[int] = set()
+        self._writes = Counter[str]()
 
     def operations(self) -> tuple[Operation, ...]:
         """All operations so far, by `index`. Those in progress are unknown, and end now."""
         now_s = self.clock_s()
-        cut_short = [
-            msgspec.structs.replace(operation, returned_s=now_s)
-            for operation in self._under_way.values()
-        ]
-        operations = sorted((*self._returned, *cut_short), key=lambda o: o.index)
         return tuple(
-            msgspec.structs.replace(operation, note=self._remarks[operation.index])
-            if operation.index in self._remarks
-            else operation
-            for operation in operations
+            replace(one, returned_s=now_s) if one.index in self._under_way else one
+            for one in self._operations
         )
 
     def add_note(self, index: int, note: str) -> None:
         """Add a note to an operation that has returned."""
-        self._remarks[index] = note
+        self._operations[index] = replace(self._operations[index], note=note)
 
     @property
     def under_way(self) -> int:
@@ -133,8 +124,8 @@ class RequestLog:
 
     def next_number(self, client: str) -> int:
         """The number of a client's next write, from 1; no two of a trial share name and number."""
-        number = self._writes[client] = self._writes.get(client, 0) + 1
-        return number
+        self._writes[client] += 1
+        return self._writes[client]
 
     def invoke(
         self,
@@ -150,7 +141,7 @@ class RequestLog:
         """Record that a request is sent. Its outcome is unknown until `end` is called."""
         invoked_s = self.clock_s()
         operation = Operation(
-            index=self._invoked,
+            index=len(self._operations),
             workload=target.workload,
             mode=target.mode.name,
             client=client.name,
@@ -168,8 +159,8 @@ class RequestLog:
             based_on=based_on,
             note=note,
         )
-        self._invoked += 1
-        self._under_way[operation.index] = operation
+        self._operations.append(operation)
+        self._under_way.add(operation.index)
         return operation
 
     def end(
@@ -184,8 +175,8 @@ class RequestLog:
         shown_deleted: bool = False,
     ) -> None:
         """Record the outcome of a request."""
-        del self._under_way[operation.index]
-        ended = msgspec.structs.replace(
+        self._under_way.remove(operation.index)
+        self._operations[operation.index] = replace(
             operation,
             returned_s=self.clock_s(),
             outcome=outcome,
@@ -195,8 +186,7 @@ class RequestLog:
             shown=shown,
             shown_deleted=shown_deleted,
         )
-        self._returned.append(ended)
-        if ended.is_write and outcome is Outcome.OK:
+        if operation.is_write and outcome is Outcome.OK:
             self.acknowledged.set()
 
 
@@ -436,12 +426,13 @@ class LabClient:
             raise error  # the client refused to send it: a bug in the lab
         outcome = Outcome.FAIL if error.definite else Outcome.INFO
         status = _status(error)
+        acks = error.acks if isinstance(error, RequestError | Unavailable) else None
         self.history.end(
             asked,
             outcome,
             status=status,
             error=" ".join(str(error).split())[:_ERROR_CHARACTERS_MAX] or type(error).__name__,
-            acks=_acks(error) if asked.is_write and status is not None else None,
+            acks=acks if asked.is_write and status is not None else None,
         )
         return Reply(index=asked.index, outcome=outcome)
 
@@ -478,7 +469,3 @@ def _status(error: DynamoError) -> int | None:
     if isinstance(error, OutOfSpace):
         return 507
     return 503 if isinstance(error, QuorumError) else None
-
-
-def _acks(error: DynamoError) -> int | None:
-    return error.acks if isinstance(error, RequestError | Unavailable) else None

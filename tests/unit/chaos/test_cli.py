@@ -219,7 +219,7 @@ def test_a_set_gets_its_overview_again_if_it_is_complete(asked):
 
 def repeated(order: RunRequest) -> tuple[object, ...]:
     """All of an order that a second run must have in common with the first."""
-    plans = order.experiment.trials(order.cuts, order.seed)
+    plans = order.experiment.plan_trials(order.cuts, order.seed)
     return order.experiment.name, order.seed, plans, order.wiring, order.command
 
 

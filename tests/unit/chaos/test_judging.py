@@ -45,7 +45,7 @@ class Concluding(Experiment):
     def __init__(self, findings: Findings) -> None:
         self.findings = findings
 
-    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return ()
 
     async def perform(self, stage: TrialContext) -> None:

@@ -14,7 +14,7 @@ def test_the_table_names_bugs_and_experiments_that_exist():
 
 
 def test_the_seed_of_the_soak_still_draws_what_finds_its_bugs():
-    [plan] = Soak(SOAK_S).trials(["refuse"], SOAK_SEED)
+    [plan] = Soak(SOAK_S).plan_trials(["refuse"], SOAK_SEED)
     drawn = {(flow.workload, flow.mode) for flow in plan.load}
     for feature in "loose locks", "rival TTLs", "expiry":
         assert {(flow.workload, flow.mode) for flow in FEATURES[feature]} <= drawn

@@ -38,7 +38,7 @@ def simulated(plan, directory, *expectations):
         id = name = hypothesis = faults = must_hold = "made up"
         expect = expectations
 
-        def trials(self, cuts, seed):
+        def plan_trials(self, cuts, seed):
             return (replace(plan, light_sampling=True),)
 
     order = RunRequest(

@@ -19,7 +19,7 @@ def trials(experiment: Experiment) -> Iterator[tuple[TrialPlan, ...]]:
     """Its trials, for all ways to cut links and for each alone, and for several seeds."""
     for cuts in (ALL_CUTS, *((cut,) for cut in ALL_CUTS)):
         for seed in (0, 1, 999_999):
-            yield experiment.trials(cuts, seed)
+            yield experiment.plan_trials(cuts, seed)
 
 
 def plans(experiment: Experiment) -> Iterator[TrialPlan]:
@@ -115,7 +115,7 @@ def test_how_long_it_takes_is_known(experiment: Experiment) -> None:
 
 @each
 def test_the_same_seed_plans_the_same_takes(experiment: Experiment) -> None:
-    assert experiment.trials(ALL_CUTS, 5) == experiment.trials(ALL_CUTS, 5)
+    assert experiment.plan_trials(ALL_CUTS, 5) == experiment.plan_trials(ALL_CUTS, 5)
 
 
 @pytest.mark.parametrize("name", ["", "E", "E00", "half split", "quick-set", "refuse"])

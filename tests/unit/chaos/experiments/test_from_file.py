@@ -31,7 +31,7 @@ def read(tmp_path):
 
 
 def plan_of(experiment):
-    [plan] = experiment.trials(["drop"], 1)
+    [plan] = experiment.plan_trials(["drop"], 1)
     return plan
 
 
@@ -150,7 +150,7 @@ def test_a_copy_of_a_file_of_the_catalogue_is_the_same_experiment(read, shipped)
         index.find_experiments(shipped.name.removesuffix(".toml")),
         read(shipped.read_text()),
     )
-    assert copy.trials(["drop", "stall"], 1) == listed.trials(["drop", "stall"], 1)
+    assert copy.plan_trials(["drop", "stall"], 1) == listed.plan_trials(["drop", "stall"], 1)
     assert (copy.title, copy.meets) == (listed.title, listed.meets)
     assert listed.command == f"dynamo chaos run {listed.name}"
 

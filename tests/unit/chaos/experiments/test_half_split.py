@@ -54,7 +54,7 @@ def test_a_sloppy_quorum_that_is_not_answered_fails() -> None:
 
 
 def test_every_way_to_cut_is_a_trial() -> None:
-    trials = HALF_SPLIT.trials(("refuse", "stall"), 1)
+    trials = HALF_SPLIT.plan_trials(("refuse", "stall"), 1)
     assert (
         [trial.name for trial in trials] == [trial.cut for trial in trials] == ["refuse", "stall"]
     )

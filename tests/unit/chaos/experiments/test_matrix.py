@@ -115,7 +115,7 @@ def test_what_is_stale_and_unanswered_is_counted_while_the_fault_is_known() -> N
 
 
 def test_the_matrix_is_every_mode_under_every_fault() -> None:
-    trials = Matrix().trials(("refuse", "drop", "stall"), 1)
+    trials = Matrix().plan_trials(("refuse", "drop", "stall"), 1)
     assert [trial.name for trial in trials] == list(SCENARIOS)
     assert all(set(trial.modes) == {*MODES, LINEARIZABLE} for trial in trials)
     assert {trial.cut for trial in trials} == {"", "drop"}
@@ -124,7 +124,7 @@ def test_the_matrix_is_every_mode_under_every_fault() -> None:
 
 def test_all_rows_have_their_keys_in_the_same_partitions_which_the_seed_draws() -> None:
     def partitions(seed):
-        [plan] = Matrix(["split"], calm=False).trials(("drop",), seed)
+        [plan] = Matrix(["split"], calm=False).plan_trials(("drop",), seed)
         made = [flow.make() for flow in plan.load]
         return {tuple(one.hash_of(key) >> 58 for key in one.keys) for one in made}
 
@@ -141,12 +141,12 @@ def test_only_a_promised_zero_has_no_interval() -> None:
 
 
 def test_the_kind_of_cut_is_the_one_that_is_asked_for() -> None:
-    assert {trial.cut for trial in Matrix().trials(("stall",), 1)} == {"", "stall"}
+    assert {trial.cut for trial in Matrix().plan_trials(("stall",), 1)} == {"", "stall"}
 
 
 def test_the_matrix_may_be_of_some_faults_beside_none() -> None:
     matrix = Matrix(("kill", "split"))
-    assert [trial.name for trial in matrix.trials(("drop",), 1)] == ["calm", "split", "kill"]
+    assert [trial.name for trial in matrix.plan_trials(("drop",), 1)] == ["calm", "split", "kill"]
     assert matrix.command == "dynamo chaos matrix --fault split --fault kill"
     assert Matrix(tuple(SCENARIOS)).command == Matrix().command == "dynamo chaos matrix"
 

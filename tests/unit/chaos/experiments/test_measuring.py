@@ -8,9 +8,9 @@ from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.predictions.availability import reach_except
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome, Trial
+from chaos.checkers.recordings.windows import TAIL_S
 from chaos.checkers.support.arrivals import OVERFULL
 from chaos.experiments.measurements.availability import (
-    TAIL_S,
     check_all_sides_asked,
     latency_quantile_ms,
     measure_availability,

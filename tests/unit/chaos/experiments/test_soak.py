@@ -67,12 +67,12 @@ def test_what_happened_is_said_with_its_numbers() -> None:
 def test_a_soak_is_repeated_as_it_was_typed(duration_s: float, rounds: int) -> None:
     soak = Soak(duration_s)
     assert soak.command == f"dynamo chaos soak --duration-s {duration_s:g}"
-    assert len(soak.trials((), 1)) == rounds
+    assert len(soak.plan_trials((), 1)) == rounds
 
 
 def test_links_are_cut_as_the_one_who_asks_wants_it() -> None:
     def kinds(*cuts: str) -> set[CutKind]:
-        faults = [each.fault for plan in Soak(240).trials(cuts, 3) for each in plan.faults]
+        faults = [each.fault for plan in Soak(240).plan_trials(cuts, 3) for each in plan.faults]
         return {fault.how for fault in faults if fault.how}
 
     assert kinds("stall") == {CutKind.STALL}

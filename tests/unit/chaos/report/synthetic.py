@@ -4,6 +4,7 @@ import random
 from collections.abc import Sequence
 
 from chaos.checkers.findings import (
+    Anomalies,
     Availability,
     CapDot,
     Findings,
@@ -32,7 +33,6 @@ from chaos.checkers.recordings.recording import (
     TrialHead,
 )
 from chaos.checkers.recordings.values import TaggedValue
-from chaos.report.notes import Anomalies
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 SIDES = {"A": ("n1", "n2"), "B": ("n3", "n4", "n5")}

@@ -10,14 +10,13 @@ from matplotlib.lines import Line2D
 from matplotlib.text import Text
 from matplotlib.transforms import Bbox
 
-from chaos.checkers.findings import CapDot, RequestDiagram, StalenessPoint
+from chaos.checkers.findings import Anomalies, CapDot, RequestDiagram, StalenessPoint
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial, TrialEvent
 from chaos.report.charts.availability import draw_availability
 from chaos.report.charts.cap_map import draw_cap_map
 from chaos.report.charts.lanes import draw_lanes, label_request
 from chaos.report.charts.staleness import confidence_interval
 from chaos.report.charts.timeline import draw_timeline
-from chaos.report.notes import NO_ANOMALIES, Anomalies
 from chaos.report.style import ANSWERED, Chart, chart_style
 from chaos.report.times import Span, choose_windows, fault_spans, make_bins, sides_of
 from tests.unit.chaos.report.synthetic import MODES, cap_dots, judgement_of, recording_of
@@ -83,10 +82,10 @@ def test_a_timeline_has_a_row_for_each_side_and_each_thing_looked_at() -> None:
 
 
 def test_what_nobody_looked_for_is_left_out() -> None:
-    assert not any("Stale" in title for title in titles(draw_timeline(TRIAL, NO_ANOMALIES)))
+    assert not any("Stale" in title for title in titles(draw_timeline(TRIAL, Anomalies())))
     unseen = msgspec.structs.replace(TRIAL, samples=())
-    assert not any("Hints" in title for title in titles(draw_timeline(unseen, NO_ANOMALIES)))
-    assert not any("silent" in title for title in titles(draw_timeline(unseen, NO_ANOMALIES)))
+    assert not any("Hints" in title for title in titles(draw_timeline(unseen, Anomalies())))
+    assert not any("silent" in title for title in titles(draw_timeline(unseen, Anomalies())))
 
 
 def test_faults_that_overlap_are_one_span_and_an_open_one_lasts_to_the_end() -> None:
@@ -127,7 +126,7 @@ def test_many_sides_are_drawn_as_one() -> None:
 
 def test_flapping_faults_share_a_lane() -> None:
     flaps = [fault("cut", at, at + 0.5) for at in range(1, 19)]
-    chart = draw_timeline(with_faults(*flaps), NO_ANOMALIES)
+    chart = draw_timeline(with_faults(*flaps), Anomalies())
     assert chart is not None
     [row] = [axes for axes in chart.figure.axes if not axes.get_title(loc="left")]
     assert [text.get_text() for text in row.texts] == ["cut: cut (18 times)"]
@@ -236,7 +235,7 @@ def test_shares_that_are_off_are_framed_and_counted() -> None:
 
 def silent_links(trial):
     """For each link that fell silent, whether it carried replies between each two samples."""
-    axes = draw_timeline(trial, NO_ANOMALIES).figure.axes[-1]
+    axes = draw_timeline(trial, Anomalies()).figure.axes[-1]
     names = [label.get_text() for label in axes.get_yticklabels()]
     return dict(zip(names, axes.collections[0].get_array() > 0, strict=True))
 
@@ -269,7 +268,7 @@ def test_the_timeline_tells_how_long_the_repair_took():
     for marks, said in (((healed, equal), "2.5 s after"), ((healed,), "never")):
         assert (
             said
-            in draw_timeline(with_faults(fault("cut", 2, 9), marks=marks), NO_ANOMALIES).description
+            in draw_timeline(with_faults(fault("cut", 2, 9), marks=marks), Anomalies()).description
         )
 
 
@@ -284,7 +283,7 @@ def test_the_interval_of_a_share_is_wide_of_few_reads_and_never_above_all() -> N
 
 
 def test_every_mode_has_its_strip() -> None:
-    chart = draw_timeline(TRIAL, NO_ANOMALIES)
+    chart = draw_timeline(TRIAL, Anomalies())
     assert chart is not None
     row = next(
         axes for axes in chart.figure.axes if axes.get_title(loc="left").startswith("Answered")

@@ -8,13 +8,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Findings, Judgement, observe
+from chaos.checkers.findings import Anomalies, Findings, Judgement, observe
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Operation, Recording, Trial, TrialHead
 from chaos.errors import RecordingError
 from chaos.report.build import build_report
 from chaos.report.gallery import draw_gallery
-from chaos.report.notes import Anomalies
 from chaos.report.page import render_page
 from chaos.report.style import chart_style
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of

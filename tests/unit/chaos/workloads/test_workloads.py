@@ -277,7 +277,7 @@ async def test_blind_writes_are_settled_before_they_pile_up(
 
 
 def test_the_long_lists_of_many_keys_have_more_than_a_page_in_one_partition():
-    [plan] = index.find_experiments("many-keys")[0].trials(["drop"], 1)
+    [plan] = index.find_experiments("many-keys")[0].plan_trials(["drop"], 1)
     [flow] = [flow for flow in plan.load if isinstance(flow.make(), LongKeyLists)]
     ring = Ring(PARTITIONS)
     keys = {encode_key(Key(*map(str.encode, place))) for place in flow.make().objects()}
