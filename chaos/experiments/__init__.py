@@ -1,1 +1,1 @@
-"""The experiments, a file each; `catalogue.py` lists them."""
+"""The experiments, a file each; `catalogue/index.py` lists them."""

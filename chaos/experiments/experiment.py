@@ -31,7 +31,7 @@ def all_trials(conclude: Callable[[Sequence[Trial]], Iterable[Finding]]) -> Expe
 
 
 class Experiment(ABC):
-    """One experiment; each has a file in `experiments/` and an entry in `catalogue.py`.
+    """One experiment; each has a file in `catalogue/` and an entry in its `index.py`.
 
     Most experiments are declarative: trials with load and faults, and expectations. An experiment
     overrides `perform` with a script only if it must react to what it observes.
@@ -45,7 +45,7 @@ class Experiment(ABC):
         must_hold: what the store promises throughout.
         predicted: the expected measurements, in words.
         meets: situations that must occur in a run, such as siblings or a stored hint; see
-            `checkers/coverage.py`.
+            `checkers/rules/coverage.py`.
         calm_trials: the trials that deliberately have no fault.
         safety: the experiment's own safety checks, which each trial must pass however busy the
             machine is.

@@ -1,6 +1,6 @@
 """Selects the operations on a register that are checked, and models it for `order_search.py`.
 
-`linearizability.py` describes the check and the model's shortcuts.
+`history_check.py` describes the check and the model's shortcuts.
 """
 
 import math

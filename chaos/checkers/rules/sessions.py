@@ -5,7 +5,7 @@ The lab's clients ask any node. Violations are counted, and fail a run only in a
 * Read your writes: a read shows the acknowledged writes of its own client.
 * Monotonic reads: it shows what its client has read before.
 
-A write that replaced the expected one counts too (`missed`). With last write wins, it is also a
+A write that replaced the expected one counts too. With last write wins, it is also a
 violation to read a value again after a newer one.
 """
 

@@ -1,6 +1,6 @@
 """Stale reads: how many there were, how many writes they missed (k), and for how long (t).
 
-A read is stale if it missed (`missed`) a write that was acknowledged before the read was sent. k
+A read is stale if it missed a write that was acknowledged before it (`missed_writes.py`). k
 and t are those of Bailis et al., "Probabilistically Bounded Staleness", 2012.
 """
 

@@ -12,13 +12,14 @@ from matplotlib.transforms import Bbox
 
 from chaos.checkers.findings import Anomalies, CapDot, RequestDiagram, StalenessPoint
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial, TrialEvent
+from chaos.checkers.recordings.windows import Window
 from chaos.report.charts.availability import draw_availability
 from chaos.report.charts.cap_map import draw_cap_map
 from chaos.report.charts.lanes import draw_lanes, label_request
 from chaos.report.charts.staleness import confidence_interval
 from chaos.report.charts.timeline import draw_timeline
 from chaos.report.style import ANSWERED, Chart, chart_style
-from chaos.report.times import Span, choose_windows, fault_spans, make_bins, sides_of
+from chaos.report.times import choose_windows, fault_spans, make_bins, sides_of
 from tests.unit.chaos.report.synthetic import MODES, cap_dots, judgement_of, recording_of
 
 RECORDING, NOTES = recording_of(rate=60)
@@ -97,7 +98,7 @@ def test_faults_that_overlap_are_one_span_and_an_open_one_lasts_to_the_end() -> 
 
 def test_the_window_of_a_fault_begins_when_the_nodes_know() -> None:
     trial = with_faults(fault("cut", 2, 9), marks=(TrialEvent(name="settled", at_s=3.5),))
-    assert choose_windows(trial).spans == (Span(3.5, 9),)
+    assert choose_windows(trial).spans == (Window(3.5, 9),)
 
 
 def test_between_faults_nothing_is_counted_as_during_them() -> None:

@@ -5,10 +5,10 @@ from collections.abc import Iterable
 import pytest
 
 from chaos.checkers.findings import Findings
+from chaos.checkers.linearizability import history_check
 from chaos.checkers.linearizability.history_check import SearchGivenUp
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Operation
-from chaos.experiments.catalogue import quorum_is_not_atomic
 from chaos.experiments.catalogue.quorum_is_not_atomic import (
     ALL,
     DECIDED,
@@ -117,5 +117,5 @@ def test_of_keys_whose_search_was_given_up_nothing_is_said(
     made_up = told()
     went_back(made_up, "k1")
     assert rule(conclude(made_up), DECIDED).verdict is Verdict.PASS
-    monkeypatch.setattr(quorum_is_not_atomic, "check_each_key", give_up)
+    monkeypatch.setattr(history_check, "check_each_key", give_up)
     assert rule(conclude(made_up), DECIDED).verdict is Verdict.INVALID

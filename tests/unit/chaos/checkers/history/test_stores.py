@@ -8,7 +8,15 @@ from hypothesis import strategies as st
 from chaos.checkers.history.judging import LEVELS, HistoryRule, judge_history
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.outcomes import Verdict
-from tests.unit.chaos.history.stores import Lagging, Line, Register, Siblings, Step, log, steps
+from tests.unit.chaos.checkers.history.stores import (
+    Lagging,
+    Line,
+    Register,
+    Siblings,
+    Step,
+    log,
+    steps,
+)
 
 
 def broken(lines: list[Line]) -> set[str]:
