@@ -17,7 +17,8 @@ Without --regions, every eighth seed from 1000 on draws a world in which one of 
 fires on many nodes (`guards/`); with `--only guards`, every seed does.
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
-`--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`).
+`--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
+`--only conditions` the same for the keys of consistent buckets (`conditions/`).
 """
 
 import argparse
@@ -29,6 +30,7 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 
 from tests.search import GARBAGE_OBJECTS_MIN
+from tests.simulation.conditions import trial as of_conditions
 from tests.simulation.features.table import FEATURES
 from tests.simulation.guards import trial as of_guards
 from tests.simulation.guards.plans import draw as draw_guards
@@ -42,7 +44,7 @@ from tests.simulation.support.chunks import chunks_of_seed
 from tests.simulation.support.plans import NAMED_SEEDS, draw, draw_for
 from tests.simulation.support.trial import Result
 
-ORDER, GUARDS = "order", "guards"
+ORDER, CONDITIONS, GUARDS = "order", "conditions", "guards"
 
 
 def run(
@@ -77,6 +79,8 @@ def has_guards(seed: int, *, regions: bool = False) -> bool:
 def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Result:
     if only == ORDER:
         return of_ordering.follow(seed, draw_ordering(seed), keep_all=keep_all)
+    if only == CONDITIONS:
+        return of_conditions.follow(seed, of_conditions.draw(seed), keep_all=keep_all)
     if only == GUARDS or (not only and has_guards(seed, regions=regions)):
         return of_guards.follow(seed, draw_guards(seed), keep_all=keep_all)
     if only:
@@ -166,7 +170,9 @@ def main() -> None:
     parser.add_argument("--trace", action="store_true", help="print traces too")
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
     parser.add_argument(
-        "--only", choices=[ORDER, GUARDS, *FEATURES], help="the clients of this feature alone"
+        "--only",
+        choices=[ORDER, CONDITIONS, GUARDS, *FEATURES],
+        help="the clients of this feature alone",
     )
     asked = parser.parse_args()
     gc.set_threshold(GARBAGE_OBJECTS_MIN)

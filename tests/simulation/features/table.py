@@ -1,5 +1,7 @@
 """The features that bring their own clients and rules to the swarm (`clients.py`), by name."""
 
+from tests.simulation.conditions.clients import ConsistentClients
+from tests.simulation.conditions.races import RaceClients
 from tests.simulation.features.copies import CopyClients
 from tests.simulation.features.policies import PolicyClients
 from tests.simulation.features.pubsub import PubSubClients
@@ -16,4 +18,6 @@ FEATURES = {
     "policies": PolicyClients,
     "restores": RestoreClients,
     "refusals": RefusalClients,
+    "consistent": ConsistentClients,
+    "races": RaceClients,
 }

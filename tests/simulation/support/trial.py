@@ -20,6 +20,8 @@ from dynamo.core.codec import decode_siblings
 from dynamo.core.ids import Bucket, Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import EMPTY, Siblings
+from tests.simulation.conditions.consistent_keys import CONSISTENT
+from tests.simulation.conditions.races import RACE_TYPES
 from tests.simulation.support.accidents import Accidents
 from tests.simulation.support.asking import get, key_of, seen_in, shown_in
 from tests.simulation.support.calm import ask_patiently
@@ -270,7 +272,8 @@ def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
 
 def _n_of(world: World, plan: Plan, key: Key) -> int:
     """The `n_val` of a key in the end."""
-    if not plan.mix.follows_n_val and key.bucket_type.decode() not in ("redis", *SLIDING):
+    own_n_val = ("redis", *SLIDING, CONSISTENT, *RACE_TYPES)
+    if not plan.mix.follows_n_val and key.bucket_type.decode() not in own_n_val:
         return plan.n
     return next(world.running()).properties.of(Bucket(key.bucket_type, key.bucket)).n_val
 

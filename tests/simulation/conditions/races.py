@@ -1,0 +1,115 @@
+"""Clients whose conditional writes race in ordinary buckets, over HTTP.
+
+While all running nodes reach each other and agree on who is up:
+
+winners     exactly one of the writes that name the same version succeeds
+increments  the key then has the winner's value, whatever the clocks say, and no sibling
+
+In any split that has lasted, a sloppy bucket with siblings takes them (`support/service.py`).
+"""
+
+import asyncio
+from dataclasses import replace
+
+from dynamo.core.ids import Key
+from tests.simulation.conditions.clients import with_bucket_types
+from tests.simulation.conditions.http_ports import HttpPorts, path_of
+from tests.simulation.features.clients import FeatureClients
+from tests.simulation.support.checks import Outcome
+from tests.simulation.support.service import ANY, REFILLED_S, SETTLED_S
+
+ALWAYS_WRITABLE = "race-anywhere"
+
+RACE_TYPES = {
+    "race-siblings": {"allow_mult": True},
+    "race-newest": {"allow_mult": False},
+    "race-last": {"allow_mult": False, "last_write_wins": True, "dvv_enabled": False},
+    "race-strict": {"allow_mult": False, "sloppy_quorum": False},
+    ALWAYS_WRITABLE: {"allow_mult": True, "r": 1, "w": 1, "dw": 1},
+}
+
+ROUNDS = 4
+"""For each key: one that creates it, and then increments."""
+
+
+class RaceClients(FeatureClients):
+    """Two to four of them write one key at once, each through any node."""
+
+    share = 0.2
+
+    @classmethod
+    def adapt(cls, plan, rng):
+        return replace(plan, options=with_bucket_types(plan.options, RACE_TYPES))
+
+    def __init__(self, world, plan):
+        super().__init__(world, plan)
+        self._ports = HttpPorts(world)
+
+    async def run(self, until_s):
+        await asyncio.gather(*(self.repeat(self.race_for_a_key, until_s, 0.6) for _ in range(2)))
+
+    async def race_for_a_key(self):
+        """The rounds of a new key, for as long as one winner is promised."""
+        bucket_type = self.rng.choice([*RACE_TYPES])
+        self.keys.append(key := Key(bucket_type.encode(), b"b", b"r%d" % len(self.keys)))
+        began_s, was_agreed = self.world.loop.time(), self._is_agreed(self.world.loop.time())
+        conditions = {"If-None-Match": "*"}
+        for number in range(ROUNDS):
+            bodies = [f"{number} by {racer}".encode() for racer in range(self.rng.randint(2, 4))]
+            replies = await asyncio.gather(*(self._put(key, body, conditions) for body in bodies))
+            winners = [body for body, one in zip(bodies, replies, strict=True) if one.status == 204]
+            read = await self._ports.ask(self._any_node(), "GET", f"{path_of(key)}?r={self._r()}")
+            if not (was_agreed and self._is_agreed(began_s)):
+                return
+            statuses = [one.status for one in replies]
+            evidence = f"in round {number} in {bucket_type}, {winners} won of {statuses}"
+            is_certain = all(one.outcome is not Outcome.UNKNOWN for one in replies)
+            is_served = not any(one.failure for one in replies)
+            if len(winners) > 1 or (is_served and not winners):
+                self.broken("winners", key.key.decode(), evidence)
+            if len(winners) != 1 or not is_certain or read.failure:
+                return
+            if read.body != winners[0]:
+                self.broken("increments", key.key.decode(), f"{evidence}, and then {read}")
+                return
+            self.counts[f"races in {bucket_type}"] += 1
+            conditions = {"If-Match": read.headers["etag"]}
+            if self.rng.random() < 0.5:
+                conditions["X-Riak-Vclock"] = read.headers["x-riak-vclock"]
+
+    async def _put(self, key, body, conditions):
+        await asyncio.sleep(self.rng.choice([0.0, 10 ** self.rng.uniform(-4, -2)]))
+        node, began_s = self._any_node(), self.world.loop.time()
+        headers = {"Content-Type": "text/plain", **conditions}
+        reply = await self._ports.ask(node, "PUT", path_of(key), headers, body)
+        self.world.trace.note(f"{key} = {body} if {conditions} at {node} from {began_s}: {reply}")
+        if key.bucket_type.decode() == ALWAYS_WRITABLE:
+            self.world.service.note("conditional write", node, began_s, reply.failure, spare=ANY)
+        return reply
+
+    def _any_node(self):
+        return self.rng.choice([node.view.me for node in self.world.running()] or self.world.names)
+
+    def _r(self):
+        """So many that the read meets a write which one node has acknowledged."""
+        return min(3, sum(1 for _ in self.world.running()) or 1)
+
+    def _is_agreed(self, since_s):
+        """Whether each node has been sound or down for a while, and all know which."""
+        world = self.world
+        machines = [world.machines[name] for name in world.names]
+        links = world.network.links_among(world.machines)
+        running = [one for one in machines if one.node]
+        return (
+            all(one.changed_s <= since_s - SETTLED_S for one in (*world.machines.values(), *links))
+            and not any(link.cut for link in links)
+            and all(
+                one.serving and not (one.frozen or one.is_sick or one.disk.full) for one in running
+            )
+            and all(one.lost_s <= since_s - REFILLED_S for one in running)
+            and all(
+                (world.thinks(one.name, other.name) == "up") == bool(other.node)
+                for one in running
+                for other in machines
+            )
+        )
