@@ -1,30 +1,37 @@
 """The shop without its three mistakes."""
 
+from contextlib import suppress
+
 from shop import Shop
 
 from dynamo import JSON
+from dynamo.errors import BadRequest
 
 
 class MendedShop(Shop):
     """Replaces only what was wrong."""
 
+    async def set_up(self) -> None:
+        await self.keep_both_carts()
+        await self.make_users_consistent()
+
     # Mend 1: the bucket keeps both carts as siblings, and a read merges them. That is enough for a
     # cart to which items are only added. To remove items too, use a set.
 
-    async def set_up(self) -> None:
+    async def keep_both_carts(self) -> None:
         await self.carts.set_properties({"allow_mult": True})
         self.carts = self.client.bucket(
             "carts", codec=JSON, resolve=lambda carts: sorted(set().union(*carts))
         )
 
-    # Mend 2: two of a key's three primaries must answer, so a read meets every acknowledged write.
+    # Mend 2: in a consistent bucket, a majority of a key's primaries puts its requests in order.
     # The price is that the side of a split with fewer primaries answers 503.
 
-    async def sign_up(self, user: str) -> None:
-        await self.users.put(user, {"name": user}, pw=2)
-
-    async def is_user(self, user: str) -> bool:
-        return bool(await self.users.get(user, pr=2))
+    async def make_users_consistent(self) -> None:
+        with suppress(BadRequest):  # another server has made the type
+            await self.client.create_bucket_type("accounts", {"consistent": True})
+        await self.client.activate_bucket_type("accounts")
+        self.users = self.client.bucket("users", bucket_type="accounts", codec=JSON)
 
     # Mend 3: a payment is stored under its order, so a retry changes nothing.
 

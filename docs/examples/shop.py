@@ -6,7 +6,7 @@ import redis.asyncio as redis
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from dynamo import JSON, Client, DynamoError
+from dynamo import JSON, Client, ConditionFailed, DynamoError
 
 ATTEMPTS = 3
 
@@ -31,10 +31,10 @@ class Shop:
     async def cart(self, user: str) -> list[str]:
         return (await self.carts.get(user)).value or []
 
-    # Mistake 2: a sloppy quorum may write to some nodes and read from others.
+    # Mistake 2: in a sloppy bucket, each side of a split finds a name free, and misses new users.
 
     async def sign_up(self, user: str) -> None:
-        await self.users.put(user, {"name": user})
+        await self.users.put(user, {"name": user}, if_none_match=True)
 
     async def is_user(self, user: str) -> bool:
         return bool(await self.users.get(user))
@@ -57,7 +57,7 @@ class Shop:
 
 
 def web_app(shop: Shop) -> web.Application:
-    """The shop's routes. They answer 503 if the store fails."""
+    """The shop's routes. They answer 409 for a name that is taken, and 503 if the store fails."""
     routes = web.RouteTableDef()
 
     @routes.post("/carts/{user}/{item}")
@@ -88,6 +88,8 @@ def web_app(shop: Shop) -> web.Application:
     async def unavailable(request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
             return await handler(request)
+        except ConditionFailed:
+            return web.Response(status=409, text="the name is taken")
         except (DynamoError, redis.RedisError) as error:
             return web.Response(status=503, text=str(error))
 

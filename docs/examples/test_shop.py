@@ -36,13 +36,14 @@ async def test_a_cart_keeps_every_item(dynamo_simulation, servers):
     assert added <= set(cart), f"the cart lost {sorted(added - set(cart))}"
 
 
-async def test_a_new_user_can_log_in(dynamo_simulation, servers):
-    """A login may be unavailable, but must not say that the user is unknown."""
+async def test_a_name_has_one_owner_who_can_log_in(dynamo_simulation, servers):
+    """A server may be unavailable, but must not say that a name is free or a user unknown."""
     east, west = servers
 
     async def visit():
         for user in ["ann", "bob", "eve"]:
             if (await east.post(f"/users/{user}")).ok:
+                assert not (await west.post(f"/users/{user}")).ok, f"two people are {user}"
                 status = (await west.get(f"/users/{user}")).status
                 assert status != 404, f"{user} has signed up, and is unknown"
 
