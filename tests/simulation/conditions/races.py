@@ -103,9 +103,7 @@ class RaceClients(FeatureClients):
         return (
             all(one.changed_s <= since_s - SETTLED_S for one in (*world.machines.values(), *links))
             and not any(link.cut for link in links)
-            and all(
-                one.serving and not (one.frozen or one.is_sick or one.disk.full) for one in running
-            )
+            and all(one.serving and not (one.frozen or one.is_sick) for one in running)
             and all(one.lost_s <= since_s - REFILLED_S for one in running)
             and all(
                 (world.thinks(one.name, other.name) == "up") == bool(other.node)

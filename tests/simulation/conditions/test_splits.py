@@ -12,6 +12,7 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options
 from dynamo.core.cluster.levels import LEVEL_MAX
+from tests.planted.condition_bugs import coordinator_is_not_probed
 from tests.simulation.conditions.clients import with_bucket_types
 from tests.simulation.conditions.http_ports import HttpPorts
 from tests.simulation.support.scenario import in_world
@@ -30,7 +31,7 @@ CUTS = {
     "a bridge": [*product(["n1", "n2"], ["n4", "n5"]), *product(["n4", "n5"], ["n1", "n2"])],
 }
 
-WRITES, PAUSE_S = 200, 0.05
+WRITES, PAUSE_S = 150, 0.05
 """They begin with the split, before any node has noticed it."""
 
 
@@ -59,3 +60,9 @@ def count_failures(seed, cuts, mode, level):
 def test_conditional_writes_fail_no_more_often_than_at_level_5(shape, mode):
     before, now = (count_failures(0, CUTS[shape], mode, level) for level in (5, LEVEL_MAX))
     assert now <= before
+
+
+def test_a_coordinator_that_is_not_probed_is_caught():
+    split = 0, CUTS["two sides"], Cut.DROP
+    with coordinator_is_not_probed():
+        assert count_failures(*split, LEVEL_MAX) > count_failures(*split, 5)

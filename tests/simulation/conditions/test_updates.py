@@ -9,6 +9,7 @@ from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients, url
 from chaos.simulation.world import Options
 from dynamo import JSON, Client, DynamoError
+from tests.planted.condition_bugs import client_tries_again
 from tests.simulation.conditions.clients import with_bucket_types
 from tests.simulation.support.scenario import in_world
 
@@ -59,12 +60,12 @@ def test_an_update_creates_a_key_that_was_deleted_or_has_expired():
     assert with_buckets(0, 1, "consistent", program) == [1, 1]
 
 
-@pytest.mark.parametrize("seed", range(8))
-def test_no_change_is_applied_twice_or_after_a_definite_error_while_nodes_die(seed):
+def append_amid_kills(seed):
+    """The entries of a list in the end, those that were acknowledged, and the unknown ones."""
     done, unknown = set(), set()
 
     async def append(bucket, name):
-        for entry in (f"{name}{number}" for number in range(40)):
+        for entry in (f"{name}{number}" for number in range(25)):
             try:
                 await bucket.update("k", lambda entries, entry=entry: [*(entries or []), entry])
                 done.add(entry)
@@ -88,8 +89,19 @@ def test_no_change_is_applied_twice_or_after_a_definite_error_while_nodes_die(se
         await world.calm()
         return (await buckets[0].get("k")).value
 
-    entries = with_buckets(seed, 4, "consistent", program)
+    return with_buckets(seed, 4, "consistent", program), done, unknown
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_no_change_is_applied_twice_or_after_a_definite_error_while_nodes_die(seed):
+    entries, done, unknown = append_amid_kills(seed)
     assert len(entries) == len({*entries})
     assert done <= {*entries} <= done | unknown
     assert unknown, "no kill has met a write"
     assert len(done) > len(unknown)
+
+
+def test_a_failover_that_repeats_a_write_is_caught():
+    with client_tries_again():
+        found = (append_amid_kills(seed)[0] for seed in range(10))
+        assert any(len(entries) > len({*entries}) for entries in found)

@@ -1,7 +1,7 @@
 """The small, hostile world of `ordering/trial.py`, with the keys of a consistent bucket.
 
-It has the same faults of single messages, events and rules for errors. In some worlds the bucket
-type is made while the cluster is upgraded to the level that has it, and clients already write.
+It has the same faults of single messages, events and rules for errors. In some worlds clients begin
+below the level that has consistent buckets, and write while the cluster is upgraded.
 """
 
 import asyncio
@@ -29,14 +29,19 @@ LEVEL = 6
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConditionsPlan(ordering.OrderingPlan):
-    """One world. Its only `past` is "upgrade", and it has no pipelines."""
+    """One world. Its only `past` is "upgrade", and it has no pipelines.
+
+    Attributes:
+        is_configured: the bucket type is in the cluster's settings, also before an upgrade.
+    """
 
     mixes: tuple[str, ...] = MIXES
+    is_configured: bool = True
 
     @property
     def options(self):
         options = ordering.OrderingPlan.options.fget(self)
-        return options if self.past else with_bucket_types(options, {CONSISTENT: PROPERTIES})
+        return with_bucket_types(options, {CONSISTENT: PROPERTIES} if self.is_configured else {})
 
 
 def draw(seed):
@@ -44,7 +49,8 @@ def draw(seed):
     drawn, rng = ordering.draw(f"{seed}/conditions"), random.Random(f"{seed}/conditions")
     plan = ConditionsPlan(**{field.name: getattr(drawn, field.name) for field in fields(drawn)})
     past = "upgrade" if drawn.past in ("upgrade", "loosen") else None
-    return replace(plan, mixes=rng.sample(MIXES, 3), grouped=0.0, past=past)
+    plan = replace(plan, mixes=rng.sample(MIXES, 3), grouped=0.0, past=past)
+    return replace(plan, is_configured=not past or rng.random() < 0.5)
 
 
 def follow(seed, plan, *, keep_all=False):

@@ -1,0 +1,183 @@
+"""Ways to build conditional writes and consistent buckets that look right."""
+
+import copy
+from dataclasses import replace
+
+from dynamo.api.objects import Objects
+from dynamo.client.requests import ClientRequest
+from dynamo.core import consistent
+from dynamo.core.codec import version_of
+from dynamo.core.datatypes.updates import UpdateOutcome
+from dynamo.core.features import Feature
+from dynamo.core.ids import Dot
+from dynamo.errors import OutcomeUnknown
+from dynamo.node.extensions.coverage import dump_restorer
+from dynamo.node.extensions.updates import objects as object_updates
+from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
+from dynamo.node.requests.writes.forwarder import WriteForwarder
+from tests.planted.replacing import replaced
+
+_KeyInOrder = consistent._KeyInOrder
+
+# -- a retry meets its own write -------------------------------------------------------------------
+
+
+def forwarder_tries_again():
+    """After a lost connection, the next primary is offered the write."""
+
+    def wrong(right):
+        async def forward_to(*arguments):
+            try:
+                return await right(*arguments)
+            except OutcomeUnknown:
+                return False
+
+        return forward_to
+
+    return replaced(WriteForwarder, "forward_to", wrong)
+
+
+def client_tries_again():
+    """The client's failover repeats a write whose outcome is unknown."""
+    return replaced(ClientRequest, "may_be_repeated", lambda _: True)
+
+
+# -- versions --------------------------------------------------------------------------------------
+
+
+def _with_versions(choose):
+    """`choose(key, value, version)` gives the version of each write; None for a new one."""
+
+    def wrong(right):
+        return lambda key, value, version=None, covered=None: right(
+            key, value, choose(key, value, version), covered
+        )
+
+    return replaced(_KeyInOrder, "_write", wrong)
+
+
+def version_follows_stamp():
+    """A value that a new coordinator writes again gets a new version."""
+
+    def wrong(right):
+        def keep(key, result):
+            key._found = key._found and key._found._replace(version=None)
+            return right(key, result)
+
+        return keep
+
+    return replaced(_KeyInOrder, "keep", wrong)
+
+
+def versions_count_writes():
+    """A version is the one before it plus one, so it begins again when the key is gone."""
+
+    def choose(key, _value, version):
+        before = key._found.version.counter if key._found else 0
+        return version or Dot(bytes(len(key._actor)), before + 1)
+
+    return _with_versions(choose)
+
+
+def restore_keeps_version():
+    """A restored value has the version with which it was dumped."""
+    return _with_versions(lambda _key, value, version: version or version_of(value))
+
+
+def refusal_is_not_final():
+    """A 412 rests on what its coordinator has read, which may be on one replica only."""
+
+    def wrong(right):
+        def replace_object(key, operation):
+            outcome = right(key, operation)
+            if outcome.is_changed:
+                return outcome
+            key._position.is_agreed = True
+            return UpdateOutcome(key._state, outcome.results)
+
+        return replace_object
+
+    return replaced(_KeyInOrder, "replace", wrong)
+
+
+# -- requests that are not ordered -----------------------------------------------------------------
+
+
+def _unordered(method, is_wrong=lambda _objects: True):
+    """A method of `Objects` takes a consistent bucket for a strict one."""
+
+    def wrong(right):
+        def run(objects, *arguments, **options):
+            if is_wrong(objects):
+                properties, objects = objects._properties, copy.copy(objects)
+                objects._properties = lambda *bucket: replace(properties(*bucket), consistent=False)
+            return right(objects, *arguments, **options)
+
+        return run
+
+    return replaced(Objects, method, wrong)
+
+
+def reads_are_not_ordered():
+    """A majority's answer is taken for linearizable."""
+    return _unordered("read")
+
+
+def bulk_puts_are_not_ordered():
+    return _unordered("put_many")
+
+
+def bulk_deletes_are_not_ordered():
+    return _unordered("delete_many")
+
+
+def touches_are_not_ordered():
+    return _unordered("touch")
+
+
+def restores_are_not_ordered():
+    """A dumped state is merged into the replicas."""
+    return replaced(
+        dump_restorer, "_RestoreGroup", lambda right: lambda *fields: right(*fields[:-1], False)
+    )
+
+
+def lower_level_writes_as_before():
+    """A node that knows the bucket's type, but is below its level, takes plain writes."""
+    level = Feature.CONSISTENT_BUCKETS.level
+    return _unordered("put", lambda objects: objects._node.view.level < level)
+
+
+# -- ordinary buckets ------------------------------------------------------------------------------
+
+
+def _with_updates(**fields):
+    def wrong(right):
+        def update(*arguments, **options):
+            request = right(*arguments, **options)
+            for name, value in fields.items() if request.object_operation else ():
+                setattr(request, name, value)
+            return request
+
+        return update
+
+    return replaced(DataTypeCoordinator, "update", wrong)
+
+
+def any_primary_decides():
+    """A conditional write is coordinated as a plain one is."""
+    return _with_updates(needs_first_primary=False, probes_coordinator=False)
+
+
+def coordinator_is_not_probed():
+    """A conditional write is sent into a split that nobody has noticed yet."""
+    return _with_updates(probes_coordinator=False)
+
+
+def clocks_decide_after_check():
+    """A write whose condition has held is concurrent with what it was checked against."""
+
+    def wrong(right):
+        return lambda key, value, _context, conflicts: right(key, value, {}, conflicts)
+
+    return replaced(object_updates, "PutChange", wrong)
