@@ -6,7 +6,6 @@ import pytest
 
 from tests.planted import condition_bugs as bugs
 from tests.search import SEARCH
-from tests.simulation.conditions.consistent_keys import MIXES
 from tests.simulation.conditions.trial import ConditionsPlan, follow
 from tests.simulation.ordering.messages import MessageFaults
 from tests.simulation.ordering.plans import EVENTS
@@ -22,7 +21,7 @@ WORLDS = {
     **{f"event {event}": replace(HOSTILE, events=[event] * 3) for event in EVENTS},
     "past upgrade": replace(HOSTILE, past="upgrade", is_configured=False),
     "tombstones_collected": replace(HOSTILE, mixes=["create swap stale delete"], collects=1.0),
-    "consistent restore 204": replace(HOSTILE, mixes=MIXES[-2:], commands=15),
+    "consistent restore 204": replace(HOSTILE, mixes=["create restore delete get"], pause_s=0.05),
 }
 """By what must have happened in them."""
 
@@ -32,6 +31,13 @@ def world_with(mix, **changes):
 
 
 RESTORES = world_with("create dump restore delete get")
+STRANDED = world_with(
+    "create create get",
+    repairs=False,
+    pause_s=0.02,
+    commands=10,
+    faults=MessageFaults(stranded=0.5, lost=0.15, slow=0.05, unforwarded=0.7),
+)
 
 CONVICTIONS = [
     (bugs.forwarder_tries_again, world_with("swap swap get"), 0, "linearizable"),
@@ -44,7 +50,7 @@ CONVICTIONS = [
     ),
     (bugs.versions_count_writes, world_with("create swap get flush"), 0, "returned"),
     (bugs.restore_keeps_version, RESTORES, 1, "linearizable"),
-    (bugs.refusal_is_not_final, world_with("create create get", repairs=False), 0, "linearizable"),
+    (bugs.refusal_is_not_final, STRANDED, 3, "linearizable"),
     (bugs.reads_are_not_ordered, world_with("swap get get"), 0, "linearizable"),
     (bugs.bulk_puts_are_not_ordered, world_with("get bulk_put"), 0, "linearizable"),
     (bugs.bulk_deletes_are_not_ordered, world_with("swap bulk_delete"), 0, "linearizable"),
