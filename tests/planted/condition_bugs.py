@@ -178,6 +178,6 @@ def clocks_decide_after_check():
     """A write whose condition has held is concurrent with what it was checked against."""
 
     def wrong(right):
-        return lambda key, value, _context, conflicts: right(key, value, {}, conflicts)
+        return lambda key, value, _context, *rest, **more: right(key, value, {}, *rest, **more)
 
     return replaced(object_updates, "PutChange", wrong)
