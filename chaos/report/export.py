@@ -19,7 +19,10 @@ def encode_summary(judgement: Judgement) -> bytes:
     encoded = summary["findings"]
     encoded["observed"] = describe_findings(found)
     for fields, outcome in zip(encoded["rules"], found.rules, strict=True):
-        fields.update(said=describe_outcome(outcome), breached=len(outcome.breaches))
+        fields["said"] = describe_outcome(outcome)
+        if outcome.verdict is Verdict.FAIL and not outcome.breaches:  # a number beyond its limit
+            fields["breaches"] = [{"said": fields["said"]}]
+        fields["breached"] = len(fields["breaches"])
     for fields, figure in zip(encoded["figures"], found.measurements, strict=True):
         fields.update(label=label_of(figure), unit=unit_of(figure))
     for fields, table in zip(encoded["tables"], found.tables, strict=True):

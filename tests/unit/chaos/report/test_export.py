@@ -116,3 +116,9 @@ def test_the_summary_has_the_words_and_names_that_programs_read():
     assert (figure["label"], figure["unit"], figure["take"]) == ("replicas alike after", "s", "")
     assert (table["columns"], table["rows"][0]) == (["what", "took, ms"], ["cut", "14.2"])
     assert all([found["observed"], table["said"], found["lanes"][0]["said"]])
+
+
+def test_a_number_beyond_its_limit_is_one_breach_in_the_summary():
+    slow = Rule("quick").judge(None, numbers={"p99_ms": 70}, holds=False)
+    [rule] = json.loads(encode_summary(judged(Verdict.FAIL, slow)))["findings"]["rules"]
+    assert (rule["breached"], rule["breaches"]) == (1, [{"said": rule["said"]}])
