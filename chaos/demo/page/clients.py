@@ -1,21 +1,23 @@
 """The demo page's strict or sloppy clients: one on each side of a split, sharing their keys."""
 
 import itertools
+import math
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from random import Random
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
 from chaos.checkers.predictions.availability import READ, WRITE
 from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.clusters.real.conflicts import LOAD_BUCKET
-from chaos.demo.page.score import Writes
+from chaos.demo.page.key import text_of
+from chaos.demo.page.score import KeyHistory
 from dynamo.client.buckets import BucketClient
-from dynamo.client.values import Found
+from dynamo.client.values import Context, Found
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, encode_key
 from dynamo.errors import DynamoError
@@ -47,15 +49,15 @@ class Clients:
 
     def __init__(self, kind: str) -> None:
         self._turns = defaultdict[int, Iterator[tuple[str, str]]](lambda: _turns(keys_of(kind)))
-        self._writes = defaultdict[str, Writes](Writes)
-        self._shown: dict[tuple[int, str], Found] = {}
+        self._histories = defaultdict[str, KeyHistory](KeyHistory)
+        self._last_answers: dict[tuple[int, str], tuple[int, Context | None]] = {}
         self._must_read: set[tuple[int, str]] = set()
-        # Write numbers start at the time, so that they exceed those of earlier runs of the demo.
-        self._numbers = itertools.count(time.time_ns() // 1000)
+        # A write stores its index, which must differ from those of earlier runs of the demo.
+        self._indexes = itertools.count(time.time_ns() // 1000)
 
     def forget_writes(self) -> None:
         """Forget the writes made with earlier quorums, so that missing them is not a stale read."""
-        self._writes.clear()
+        self._histories.clear()
 
     def next_request(self, side: int) -> tuple[str, str]:
         """The key and the action of a client's next request."""
@@ -64,33 +66,59 @@ class Clients:
 
     async def read(self, bucket: BucketClient, mode: ConsistencyMode, side: int, key: str) -> bool:
         """Read a key, and return whether the result was stale. Raises the client's errors."""
-        writes = self._writes[key]
-        expected = writes.acknowledged()
-        self._shown[side, key] = found = await bucket.get(key, r=mode.r, sloppy_quorum=mode.sloppy)
+        history, read = self._histories[key], self._begin(Action.GET, mode, side, key)
+        found = await bucket.get(key, r=mode.r, sloppy_quorum=mode.sloppy)
         self._must_read.discard((side, key))
-        return writes.is_stale(expected, _listed(found))
+        history.record(read := self._finish(read, side, found))
+        return history.is_stale(read)
 
     async def write(self, bucket: BucketClient, mode: ConsistencyMode, side: int, key: str) -> None:
         """Write a key. Raises the client's errors."""
-        writes, number = self._writes[key], next(self._numbers)
-        shown = self._shown.get((side, key), Found(siblings=(), context=None))
+        history, write = self._histories[key], self._begin(Action.PUT, mode, side, key)
+        based_on, context = self._last_answers.get((side, key), (None, None))
+        history.record(write := replace(write, written=str(write.index), based_on=based_on))
         try:
-            self._shown[side, key] = await bucket.put_returning(
+            found = await bucket.put_returning(
                 key,
-                msgspec.json.encode(writes.begin(number, _listed(shown))),
-                content_type="application/json",
-                context=shown.context,
+                str(write.index).encode(),
+                content_type="text/plain",
+                context=context,
                 w=mode.w,
                 dw=mode.w,
                 sloppy_quorum=mode.sloppy,
             )
         except DynamoError as error:
+            outcome = Outcome.FAIL if error.definite else Outcome.INFO
+            history.record(replace(write, outcome=outcome, returned_s=time.monotonic()))
             # The write may have been stored. Read first, or each write with the old context adds a
             # sibling.
             if not error.definite:
                 self._must_read.add((side, key))
             raise
-        writes.acknowledge(number)
+        history.record(self._finish(write, side, found))
+
+    def _begin(self, action: Action, mode: ConsistencyMode, side: int, key: str) -> Operation:
+        now_s = time.monotonic()
+        return Operation(
+            index=next(self._indexes),
+            workload="",
+            mode=mode.name,
+            client=str(side),
+            side=str(side),
+            node="",
+            action=action,
+            bucket=BUCKET,
+            key=key,
+            intended_s=now_s,
+            invoked_s=now_s,
+            returned_s=math.inf,
+            outcome=Outcome.INFO,
+        )
+
+    def _finish(self, operation: Operation, side: int, found: Found) -> Operation:
+        self._last_answers[side, operation.key] = operation.index, found.context
+        texts = tuple(text_of(value.body) for value in found.values)
+        return replace(operation, outcome=Outcome.OK, returned_s=time.monotonic(), shown=texts)
 
 
 def _turns(keys: Sequence[str]) -> Iterator[tuple[str, str]]:
@@ -101,11 +129,3 @@ def _turns(keys: Sequence[str]) -> Iterator[tuple[str, str]]:
     turns, rng = list(itertools.product(keys, (READ, WRITE))), Random()
     while True:
         yield from rng.sample(turns, len(turns))
-
-
-def _listed(found: Found) -> set[int]:
-    numbers = set[int]()
-    for value in found.values:
-        with suppress(msgspec.DecodeError):  # a user may write to this bucket too
-            numbers |= msgspec.json.decode(value.body, type=set[int])
-    return numbers

@@ -1,47 +1,46 @@
 """Counts the refusals and stale reads of the page's clients, in bounded memory."""
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from chaos.checkers.recordings.recording import Operation, Outcome
+from chaos.checkers.rules.staleness import read_checks
+
 PLOT_WINDOW_S: Final = 60
-WRITES_KEPT: Final = 32
+OPERATIONS_KEPT: Final = 32
 
 
-class Writes:
-    """The latest writes of one key, by their sequence numbers, for detecting stale reads.
+class KeyHistory:
+    """The latest operations on one key, in which the lab's checker finds stale reads.
 
-    As in `chaos/checkers/rules/staleness.py`, a read is stale if it shows neither a write that was
-    acknowledged before it was sent, nor a value that replaced this write. Each stored value lists
-    the numbers of its own write and of the writes that it replaces, so no full history is needed. A
-    read that misses only writes older than the last `WRITES_KEPT` is not counted.
+    A write is replaced through operations that end after it was sent. So a read is judged only by
+    the writes that were sent after the end of every operation that has been dropped.
     """
 
     def __init__(self) -> None:
-        self._is_acknowledged: dict[int, bool] = {}
+        self._operations: dict[int, Operation] = {}
+        self._dropped_until_s = -math.inf
 
-    def begin(self, number: int, shown: Iterable[int]) -> list[int]:
-        """Register a write, and return its value: its number and the numbers that it replaces.
+    def record(self, operation: Operation) -> None:
+        """Add an operation, or its outcome. A write is first added as one that never returns."""
+        self._operations[operation.index] = operation
+        if operation.outcome is Outcome.FAIL:
+            del self._operations[operation.index]
+        oldest = min(self._operations.values(), key=lambda one: one.returned_s, default=operation)
+        if len(self._operations) > OPERATIONS_KEPT and oldest.returned_s < math.inf:
+            self._dropped_until_s = max(self._dropped_until_s, oldest.returned_s)
+            del self._operations[oldest.index]
 
-        `shown` has the write numbers in the siblings that the client last saw, whose causal context
-        this write sends.
-        """
-        self._is_acknowledged[number] = False
-        if len(self._is_acknowledged) > WRITES_KEPT:
-            del self._is_acknowledged[min(self._is_acknowledged)]
-        return sorted(self._is_acknowledged.keys() & {number, *shown})
-
-    def acknowledge(self, number: int) -> None:
-        if number in self._is_acknowledged:
-            self._is_acknowledged[number] = True
-
-    def acknowledged(self) -> set[int]:
-        """The numbers of the acknowledged writes, which a read that is sent now must show."""
-        return {number for number, is_done in self._is_acknowledged.items() if is_done}
-
-    def is_stale(self, expected: set[int], shown: Iterable[int]) -> bool:
-        """Whether a read missed one of the writes that were `acknowledged` when it was sent."""
-        return not (expected & self.acknowledged()).issubset(shown)
+    def is_stale(self, read: Operation) -> bool:
+        """Whether a recorded read missed a write that was acknowledged before it was sent."""
+        return any(
+            self._operations[write].invoked_s > self._dropped_until_s
+            for check in read_checks(list(self._operations.values()), ())
+            if check.operation == read.index
+            for write in check.missed
+        )
 
 
 class Result(NamedTuple):

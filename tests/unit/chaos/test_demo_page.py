@@ -1,47 +1,76 @@
 """What the demo's page counts, and the commands that it shows."""
 
+import math
 import shlex
+import tracemalloc
 
 import pytest
 
+from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.demo.page.key import SHOWN_CHARACTERS_MAX, KeyRequest, text_of
-from chaos.demo.page.score import PLOT_WINDOW_S, WRITES_KEPT, Result, Score, Writes
+from chaos.demo.page.score import OPERATIONS_KEPT, PLOT_WINDOW_S, KeyHistory, Result, Score
 
 REFUSED = Result(refused=True, predicted=True, reads=False, stale=False)
 
 
-def written(writes, number, shown=()):
-    value = writes.begin(number, shown)
-    writes.acknowledge(number)
-    return value
+def record(history, at_s, until_s=None, **fields):
+    """An operation whose index is its start. It is a write if it has `written`."""
+    names = dict.fromkeys(["workload", "mode", "client", "side", "node", "bucket", "key"], "")
+    operation = Operation(
+        index=at_s,
+        action=Action.PUT if "written" in fields else Action.GET,
+        intended_s=at_s,
+        invoked_s=at_s,
+        returned_s=until_s or at_s + 0.5,
+        **{**names, "outcome": Outcome.OK, **fields},
+    )
+    history.record(operation)
+    return operation
 
 
-def test_a_read_is_stale_unless_it_shows_each_sibling_or_what_replaced_it():
-    writes = Writes()
-    milk, tea = written(writes, 1), written(writes, 2)
-    expected = writes.acknowledged()
-    merged = written(writes, 3, milk + tea)
-    reads = [], milk, tea, milk + tea, merged
-    assert [writes.is_stale(expected, shown) for shown in reads] == [True, True, True, False, False]
+def is_stale(history, at_s, *shown, until_s=None):
+    return history.is_stale(record(history, at_s, until_s, shown=shown))
+
+
+def write_in_turn(history, times):
+    for at_s in times:
+        record(history, at_s, written=str(at_s), shown=(str(at_s),), based_on=at_s - 1)
+
+
+@pytest.mark.parametrize(
+    ("shown", "expected"),
+    [("", True), ("milk", True), ("tea", True), ("milk tea", False), ("merged", False)],
+)
+def test_a_read_is_stale_unless_it_shows_each_sibling_or_what_replaced_it(shown, expected):
+    history = KeyHistory()
+    record(history, 1, written="milk")
+    record(history, 2, written="tea", shown=("milk", "tea"))
+    record(history, 4, written="merged", based_on=2)
+    assert is_stale(history, 3, *shown.split(), until_s=5) == expected
 
 
 def test_a_read_may_miss_a_write_that_was_not_acknowledged_when_it_was_sent():
-    writes = Writes()
-    writes.begin(1, ())
-    expected = writes.acknowledged()
-    writes.acknowledge(1)
-    assert not writes.is_stale(expected, [])
-    assert writes.is_stale(writes.acknowledged(), [])
+    history = KeyHistory()
+    record(history, 1, math.inf, written="milk", outcome=Outcome.INFO)
+    assert not is_stale(history, 2)
+    record(history, 1, 3.5, written="milk")
+    assert not is_stale(history, 3, until_s=4)
+    assert is_stale(history, 4)
 
 
-def test_values_stay_small_and_that_makes_no_slow_read_stale():
-    writes = Writes()
-    value = written(writes, 0)
-    expected = writes.acknowledged()
-    for number in range(1, 200):
-        value = written(writes, number, value)
-    assert len(value) == WRITES_KEPT
-    assert not writes.is_stale(expected, value)
+def test_a_history_stays_small_and_that_makes_no_read_stale():
+    history = KeyHistory()
+    record(history, 0, 150.7, written="slow")
+    record(history, 1, shown=("slow",))
+    write_in_turn(history, range(2, 151))
+    assert not is_stale(history, 151, "150")  # the operations that replaced "slow" are dropped
+    assert not is_stale(history, 10, "9", until_s=152)
+    assert is_stale(history, 153, "149")
+    tracemalloc.start()
+    write_in_turn(history, range(200, 5000))
+    used_bytes, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert used_bytes < 2000 * OPERATIONS_KEPT
 
 
 def test_a_request_from_before_a_restart_is_plotted_but_not_in_the_totals():
