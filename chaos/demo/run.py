@@ -33,6 +33,8 @@ def _first_steps(demo: Demo) -> Iterator[str]:
         port = node.config.redis_port
         yield f"{name}: HTTP on {node.url}" + (f", Redis on port {port}" if port else "")
     yield f"\nWatch the cluster, and take the tour, at {demo.url}"
+    if demo.why_no_consistent:
+        yield demo.why_no_consistent
     names = list(demo.cluster.nodes)
     left, right = names[: len(names) // 2], names[len(names) // 2 :]
     if not left:

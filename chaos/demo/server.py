@@ -16,6 +16,7 @@ from aiohttp.typedefs import Handler
 from chaos.clusters.control import ClusterControl
 from chaos.clusters.host.ports import HOST, is_free
 from chaos.clusters.proxies.toxiproxy.install import Say
+from chaos.demo.consistent_type import activate_consistent_type
 from chaos.demo.page.routes import add_page
 from chaos.errors import LabError, SettingError
 from chaos.testing.control.verbs import run_verb
@@ -28,10 +29,11 @@ _STOP_S_MAX: Final = 0.2  # at shutdown, subcommands that run longer than this a
 
 
 class Demo(NamedTuple):
-    """A running demo, and the address of its page."""
+    """A running demo, the address of its page, and why it began without consistent buckets."""
 
     cluster: ClusterControl
     url: str
+    why_no_consistent: str
 
 
 class _VerbRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -52,25 +54,27 @@ async def running_demo(
         data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=say, say_progress=say
     )
     async with cluster:
-        runner = web.AppRunner(_application(cluster), access_log=None, shutdown_timeout=_STOP_S_MAX)
+        why_no_consistent = await activate_consistent_type(next(iter(cluster.nodes.values())))
+        app = _make_application(cluster, why_no_consistent)
+        runner = web.AppRunner(app, access_log=None, shutdown_timeout=_STOP_S_MAX)
         await runner.setup()
         try:
             port = cluster.base_port - 1
             listener = socket.create_server((HOST, port if base_port and is_free(port) else 0))
             await web.SockSite(runner, listener).start()
-            yield Demo(cluster, f"http://{HOST}:{listener.getsockname()[1]}")
+            yield Demo(cluster, f"http://{HOST}:{listener.getsockname()[1]}", why_no_consistent)
         finally:
             await runner.cleanup()
 
 
-def _application(cluster: ClusterControl) -> web.Application:
+def _make_application(cluster: ClusterControl, why_no_consistent: str) -> web.Application:
     async def handle_verb(request: web.Request) -> web.Response:
         words = msgspec.json.decode(await request.read(), type=_VerbRequest).words
         return web.json_response({"said": await run_verb(cluster, words)})
 
     app = web.Application(middlewares=[_guard_middleware], client_max_size=_BODY_BYTES_MAX)
     app.router.add_post("/verbs", handle_verb)
-    add_page(app, cluster)
+    add_page(app, cluster, why_no_consistent)
     return app
 
 

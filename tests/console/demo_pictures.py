@@ -39,7 +39,11 @@ async def main(directory, data, nodes, scene_s):
         await take("healing", 0.3)
         await tab.do("Read the cart")
         await take("siblings", 3)
-        await tab.do("Merge the siblings", "End the tour", "kill n2")
+        await tab.do("Merge the siblings", "Try a sign-up", "Sign up twice")
+        await take("two-winners", 2)
+        await tab.do("Sign up consistently")
+        await take("one-winner", 2)
+        await tab.do("Heal and try again", "End the tour", "kill n2")
         await demo.cluster.inject(Fault.parse("cut n1 n3 --one-way"))
         await take("down", scene_s / 3)
         assert tab.errors == [], tab.errors

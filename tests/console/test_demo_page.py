@@ -71,7 +71,9 @@ async def totals_after(tab, kind, requests):
     return found
 
 
-async def test_the_tour_tells_the_cart_on_the_real_nodes_and_can_be_repeated(tab, demo):
+async def test_the_tour_tells_the_cart_and_the_sign_up_on_the_real_nodes_and_can_be_repeated(
+    tab, demo
+):
     async def step(button, command, said=""):
         await tab.do(button)
         await tab.shows(command, ".terminal code")
@@ -98,6 +100,17 @@ async def test_the_tour_tells_the_cart_on_the_real_nodes_and_can_be_repeated(tab
         async with demo.cluster.client() as client:
             assert (await client.bucket("carts").get("ann")).value.body == b"milk, tea"
 
+        await step("Try a sign-up", "dynamo demo split")
+        await step("Sign up twice", "Bob --node n3 --if-absent", "Stored")
+        await tab.shows("Two winners", ".caption")
+        await tab.shows("Ann", "tbody.side-0")
+        await tab.shows("Bob", "tbody.side-1")
+        await step("Sign up consistently", "--if-absent --type demo-consistent")
+        await tab.shows(re.compile("Ann wins and Bob is|Bob wins and Ann is"), ".caption")
+        winner = re.search(r"(\w+) wins", await tab.page.locator(".caption").inner_text())[1]
+        await step("Heal and try again", "--type demo-consistent", "the key has a value")
+        await expect(tab.page.locator(".sibling bdi")).to_have_text([winner] * 3)
+
 
 async def test_a_click_cuts_a_link_and_the_keyboard_restores_it(tab, demo):
     link = tab.link("n1", "n3")
@@ -116,7 +129,7 @@ async def test_a_click_cuts_a_link_and_the_keyboard_restores_it(tab, demo):
     await expect(link).to_be_focused()
 
 
-async def test_strict_clients_are_refused_as_predicted_and_sloppy_ones_never(
+async def test_consistent_and_strict_clients_are_refused_as_predicted_and_sloppy_ones_never(
     tab, demo, monkeypatch
 ):
     monkeypatch.setattr(load, "REQUESTS_PER_S", 200)
@@ -135,10 +148,11 @@ async def test_strict_clients_are_refused_as_predicted_and_sloppy_ones_never(
     for index, side in enumerate(SIDES):
         asked = {RequestTarget(("", one.key), node): 1 for one in placements for node in side}
         predicted = 100 - predicted_percent(asked, placements, mode, READ, reaches)
-        figures = await tab.page.locator(f".side-{index} .strict b").all_inner_texts()
-        shown = [int(figure.removesuffix("%")) for figure in figures]
         assert 5 < predicted < 95
-        assert shown[:2] == pytest.approx([predicted, predicted], abs=5)
+        for kind in ("strict", "consistent"):
+            figures = await tab.page.locator(f".side-{index} .{kind} b").all_inner_texts()
+            shown = [int(figure.removesuffix("%")) for figure in figures]
+            assert shown == [pytest.approx(predicted, abs=5)] * 2 + [0]
         assert (strict[index]["stale"], sloppy[index]["refused"]) == (0, 0)
         assert sloppy[index]["stale"] > sloppy[index]["reads"] / 2 > 100
 
@@ -163,6 +177,7 @@ async def test_n_r_and_w_reach_the_nodes_and_a_new_n_needs_them_all(tab, demo):
     assert await until(lambda: is_resized(5), within_s=60)
     await tab.do("Resume load", "kill n2")
     await expect(tab.row("n2")).to_contain_text("down")
+    await expect(tab.page.locator(".consistent b")).to_have_text(["0%"] * 3)  # whatever R and W
     await expect(tab.page.locator(".strict b")).to_have_text(["100%", "100%", "–"])  # noqa: RUF001
     await n.select_option("3")
     await tab.shows("heal and start first", ".terminal")
@@ -212,6 +227,22 @@ async def test_markup_in_a_key_and_a_value_stays_text(tab, demo):
     await tab.page.get_by_label("Value").fill("plain")
     await tab.do("Get", "Put")
     await expect(tab.page.locator(".sibling bdi")).to_have_text(["plain"] * 3)
+
+
+async def test_a_put_to_a_consistent_bucket_needs_the_last_get(tab):
+    await tab.page.get_by_label("Key", exact=True).fill("users/lee")
+    mode = tab.page.get_by_role("combobox", name="as", exact=True)
+    await mode.select_option("consistent")
+    await tab.shows(re.compile("users/lee.*consistent"), ".place")
+    await tab.page.get_by_label("Value").fill("Ann")
+    await tab.do("Put")
+    await tab.page.get_by_label("Value").fill("Bob")
+    await tab.do("Put")
+    await tab.shows("Refused: the key is not as the last Get", ".terminal")
+    await tab.do("Get", "Put")
+    await expect(tab.page.locator(".sibling bdi")).to_have_text(["Bob"] * 3)
+    await mode.select_option("sloppy")
+    await expect(tab.page.locator(".sibling bdi")).to_have_count(0)
 
 
 async def test_a_read_gives_the_tour_whole_values_to_merge_and_shows_short_ones(tab):

@@ -3,7 +3,7 @@
     routes.py   the HTTP routes of the page
     watch.py    polls each node for its copy of the watched key, its hints and its gossip state
     key.py      reads and writes of the watched key
-    load.py     runs a strict and a sloppy client on each side of a network split
+    load.py     runs a consistent, a strict and a sloppy client on each side of a network split
     clients.py  the reads and writes of those clients
     score.py    counts their refusals and stale reads
     static/     the page, which imports the console's styles and parts

@@ -1,4 +1,4 @@
-"""The demo page's strict or sloppy clients: one on each side of a split, sharing their keys."""
+"""The demo page's clients of one kind: one on each side of a split, sharing their keys."""
 
 import itertools
 import math
@@ -14,20 +14,25 @@ from chaos.checkers.predictions.availability import READ, WRITE
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.clusters.real.conflicts import LOAD_BUCKET
+from chaos.demo.consistent_type import CONSISTENT_TYPE
 from chaos.demo.page.key import text_of
 from chaos.demo.page.score import KeyHistory
 from dynamo.client.buckets import BucketClient
+from dynamo.client.errors import ConditionFailed
 from dynamo.client.values import Context, Found
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, encode_key
+from dynamo.core.ids import Key, encode_key
 from dynamo.errors import DynamoError
 
 BUCKET: Final = LOAD_BUCKET
 KEYS: Final = 64
 
+BUCKET_TYPES: Final = {"consistent": CONSISTENT_TYPE, "strict": "default", "sloppy": "default"}
+"""The kinds of client, and the bucket type of each."""
+
 
 def keys_of(kind: str) -> list[str]:
-    """The keys of the "strict" or the "sloppy" clients, one in each partition of the demo's ring.
+    """The keys of one kind of client, one in each partition of the demo's ring.
 
     So one side of a split can serve the same fraction of these keys as of all keys.
     """
@@ -35,16 +40,16 @@ def keys_of(kind: str) -> list[str]:
     names = (f"{kind}-{index}" for index in itertools.count())
     while len(keys) < KEYS:
         name = next(names)
-        encoded = encode_key(Key(DEFAULT_BUCKET_TYPE, BUCKET.encode(), name.encode()))
+        encoded = encode_key(Key(BUCKET_TYPES[kind].encode(), BUCKET.encode(), name.encode()))
         keys.setdefault(ring.partition_of(encoded), name)
     return list(keys.values())
 
 
 class Clients:
-    """The strict or the sloppy clients, one on each side of a network split.
+    """The clients of one kind, one on each side of a network split.
 
     Each write replaces the values that its client last saw, so a key has about one sibling per
-    side.
+    side. In a consistent bucket, the write has no effect if the client has missed a value.
     """
 
     def __init__(self, kind: str) -> None:
@@ -67,7 +72,9 @@ class Clients:
     async def read(self, bucket: BucketClient, mode: ConsistencyMode, side: int, key: str) -> bool:
         """Read a key, and return whether the result was stale. Raises the client's errors."""
         history, read = self._histories[key], self._begin(Action.GET, mode, side, key)
-        found = await bucket.get(key, r=mode.r, sloppy_quorum=mode.sloppy)
+        found = await bucket.get(
+            key, r=None if mode.linearizable else mode.r, sloppy_quorum=mode.sloppy
+        )
         self._must_read.discard((side, key))
         history.record(read := self._finish(read, side, found))
         return history.is_stale(read)
@@ -76,6 +83,7 @@ class Clients:
         """Write a key. Raises the client's errors."""
         history, write = self._histories[key], self._begin(Action.PUT, mode, side, key)
         based_on, context = self._last_answers.get((side, key), (None, None))
+        w = None if mode.linearizable else mode.w
         history.record(write := replace(write, written=str(write.index), based_on=based_on))
         try:
             found = await bucket.put_returning(
@@ -83,19 +91,20 @@ class Clients:
                 str(write.index).encode(),
                 content_type="text/plain",
                 context=context,
-                w=mode.w,
-                dw=mode.w,
+                w=w,
+                dw=w,
                 sloppy_quorum=mode.sloppy,
             )
         except DynamoError as error:
             outcome = Outcome.FAIL if error.definite else Outcome.INFO
             history.record(replace(write, outcome=outcome, returned_s=time.monotonic()))
-            # The write may have been stored. Read first, or each write with the old context adds a
-            # sibling.
-            if not error.definite:
+            # The context may be outdated. Read first, or each write adds a sibling or fails.
+            if not error.definite or isinstance(error, ConditionFailed):
                 self._must_read.add((side, key))
-            raise
-        history.record(self._finish(write, side, found))
+            if not isinstance(error, ConditionFailed):  # that is an answer
+                raise
+        else:
+            history.record(self._finish(write, side, found))
 
     def _begin(self, action: Action, mode: ConsistencyMode, side: int, key: str) -> Operation:
         now_s = time.monotonic()

@@ -6,7 +6,10 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
+from chaos.demo.consistent_type import CONSISTENT_TYPE
+from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
+from dynamo.client.errors import ConditionFailed
 from dynamo.client.options import KeyOptions
 from dynamo.client.values import Context
 from dynamo.errors import DynamoError
@@ -19,14 +22,21 @@ _TIMEOUT_S: Final = 5.0
 _Name = Annotated[str, Meta(min_length=1, max_length=200)]
 
 
-class KeyName(Struct, frozen=True, forbid_unknown_fields=True):
-    """A key of the default bucket type."""
+class KeyName(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A key of the default bucket type, or of the demo's consistent one."""
 
     bucket: _Name
     key: _Name
+    consistent: bool = False
+
+    def open_bucket(self, client: Client) -> BucketClient:
+        """The key's bucket, as this client reaches it."""
+        return client.bucket(
+            self.bucket, bucket_type=CONSISTENT_TYPE if self.consistent else "default"
+        )
 
 
-class KeyRequest(KeyName, frozen=True):
+class KeyRequest(KeyName, frozen=True, kw_only=True):
     """A request through one node. The fields are the arguments of `dynamo get` and `dynamo put`."""
 
     action: Literal["get", "put", "delete"]
@@ -34,13 +44,15 @@ class KeyRequest(KeyName, frozen=True):
     value: Annotated[str, Meta(max_length=1000)] = ""
     context: str | None = None
     strict: bool = False
+    if_absent: bool = False
     w: Annotated[int, Meta(ge=1)] | None = None
 
     @property
     def command(self) -> str:
         """The same request as a line for the shell."""
         names = [self.bucket, self.key, *([self.value] if self.action == "put" else [])]
-        options = ["--node", self.node, *(["--strict"] if self.strict else [])]
+        options = ["--node", self.node, *["--strict"] * self.strict]
+        options += ["--if-absent"] * self.if_absent + ["--type", CONSISTENT_TYPE] * self.consistent
         if self.action != "get":
             options += ["-w", str(self.w)] if self.w else []
             options += ["--context", self.context] if self.context else []
@@ -57,6 +69,7 @@ class Answer(Struct, frozen=True):
     command: str
     said: str
     failed: bool = False
+    condition_failed: bool = False
     values: Sequence[str] = ()
     context: str | None = None
 
@@ -71,19 +84,30 @@ async def send(client: Client, asked: KeyRequest) -> Answer:
     """Send the request. An error is returned as a failed `Answer`, since the page displays it."""
     try:
         return await _send(client, asked)
+    except ConditionFailed:
+        cause = "has a value" if asked.if_absent else "is not as the last Get has shown it"
+        message = f"Refused: the key {cause}."
+        return Answer(asked.command, message, failed=True, condition_failed=True)
     except DynamoError as error:
         outcome = "Refused" if error.definite else "Failed, but may still take effect"
         return Answer(asked.command, f"{outcome}: {error}", failed=True)
 
 
 async def _send(client: Client, asked: KeyRequest) -> Answer:
-    bucket, key, w = client.bucket(asked.bucket), asked.key, asked.w
+    bucket, key, w = asked.open_bucket(client), asked.key, asked.w
     how = KeyOptions(sloppy_quorum=False if asked.strict else None, timeout_s=_TIMEOUT_S)
     context = Context.parse(asked.context) if asked.context else None
     if asked.action == "put":
         body = asked.value.encode()
         stored = await bucket.put_returning(
-            key, body, content_type=_TEXT, context=context, w=w, dw=w, **how
+            key,
+            body,
+            content_type=_TEXT,
+            context=context,
+            if_none_match=asked.if_absent,
+            w=w,
+            dw=w,
+            **how,
         )
         where = "" if stored.reached_primary else " (Only stand-ins have it.)"
         return Answer(asked.command, f"Stored.{where}")

@@ -1,4 +1,4 @@
-"""Runs a strict and a sloppy client on each side of a split, and predicts which requests fail.
+"""Runs a consistent, a strict and a sloppy client on each side of a split, and predicts refusals.
 
 The prediction holds only once the nodes have noticed a fault. So after each change, the totals
 of refused and stale requests are reset when the nodes have noticed it. The plots also include the
@@ -17,11 +17,13 @@ from chaos.checkers.predictions.availability import READ, can_be_answered
 from chaos.checkers.recordings.modes import ConsistencyMode, N
 from chaos.checkers.recordings.recording import Placement
 from chaos.clusters.control import ClusterControl
-from chaos.demo.page.clients import BUCKET, Clients, keys_of
+from chaos.demo.page.clients import BUCKET, BUCKET_TYPES, Clients, keys_of
 from chaos.demo.page.score import Result, Score
 from chaos.demo.page.watch import Watch
 from chaos.errors import SettingError
+from dynamo.client.buckets import BucketClient
 from dynamo.client.reports import parse_report
+from dynamo.core.quorum import majority
 from dynamo.core.reports.members import Place
 from dynamo.errors import DynamoError
 
@@ -29,7 +31,6 @@ REQUESTS_PER_S: Final = 50
 LINGER_S: Final = 2.0
 """The load stops this long after a browser has last polled the page's state."""
 
-_KINDS: Final = ("strict", "sloppy")
 _IN_FLIGHT_MAX: Final = 100
 
 _Count = Annotated[int, Meta(ge=1)]
@@ -45,20 +46,32 @@ class LoadChange(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Load:
-    """Generates the page's background load: `REQUESTS_PER_S`, divided among all its clients."""
+    """Generates the page's background load: `REQUESTS_PER_S`, divided among all its clients.
+
+    Attributes:
+        why_no_consistent: why the consistent clients cannot run; "" if they can.
+    """
 
     def __init__(self, cluster: ClusterControl, watch: Watch) -> None:
+        self.why_no_consistent = ""
         self._cluster = cluster
         self._watch = watch
-        self._clients = {kind: Clients(kind) for kind in _KINDS}
-        self._scores = {kind: Score() for kind in _KINDS}
+        self._clients = {kind: Clients(kind) for kind in BUCKET_TYPES}
+        self._scores = {kind: Score() for kind in BUCKET_TYPES}
         self._n, self._r, self._w = N, 2, 2
         self._is_paused = False
         self._wanted = asyncio.Event()
         self._run_until_s = 0.0
         self._placements: dict[str, Placement] = {}
-        self._placements_epoch: int | None = None
+        self._placements_version: object = None
         self._scored_conditions: object = None
+
+    @property
+    def _kinds(self) -> list[str]:
+        return [kind for kind in BUCKET_TYPES if kind != "consistent" or not self.why_no_consistent]
+
+    async def _open_bucket(self, node: str, kind: str) -> BucketClient:
+        return (await self._watch.client(node)).bucket(BUCKET, bucket_type=BUCKET_TYPES[kind])
 
     def keep_running(self) -> None:
         """Keep the load running for another `LINGER_S`. Called whenever a browser polls."""
@@ -78,8 +91,9 @@ class Load:
                     "A new N moves replicas, which needs all nodes and links: heal and start first."
                     " R and W can change at any time."
                 )
-            bucket = (await self._watch.client(situation.serving[0])).bucket(BUCKET)
-            await bucket.set_properties({"n_val": n})
+            for kind in {"consistent", "strict"} & {*self._kinds}:  # the sloppy share that bucket
+                bucket = await self._open_bucket(situation.serving[0], kind)
+                await bucket.set_properties({"n_val": n})
         self._set_n_r_w(n, asked.r or self._r, asked.w or self._w)
         if asked.paused is not None:
             self._is_paused = asked.paused
@@ -96,7 +110,8 @@ class Load:
             }
             for side in self._cluster.show().sides
         ]
-        return {"n": self._n, "r": self._r, "w": self._w, "paused": self._is_paused, "sides": sides}
+        settings = {"n": self._n, "r": self._r, "w": self._w, "paused": self._is_paused}
+        return {**settings, "sides": sides, "why_no_consistent": self.why_no_consistent}
 
     async def run(self) -> None:
         """Send requests at a fixed rate while a page is open, until cancelled.
@@ -106,14 +121,14 @@ class Load:
         slots = asyncio.Semaphore(_IN_FLIGHT_MAX)
         async with asyncio.TaskGroup() as requests:
             for turn in itertools.count():
-                await asyncio.sleep(len(_KINDS) / REQUESTS_PER_S)
+                await asyncio.sleep(len(self._kinds) / REQUESTS_PER_S)
                 while self._is_paused or time.monotonic() > self._run_until_s:
                     self._wanted.clear()
                     await self._wanted.wait()
                 with suppress(DynamoError):
                     await self._locate_keys()
                 self._restart_if_changed()
-                for kind in _KINDS:
+                for kind in self._kinds:
                     await slots.acquire()
                     request = requests.create_task(self._request(kind, turn))
                     request.add_done_callback(lambda _: slots.release())
@@ -127,23 +142,26 @@ class Load:
 
     async def _locate_keys(self) -> None:
         table, answering = self._watch.table, list(self._watch.reports)
-        if table is None or table.epoch == self._placements_epoch or not answering:
+        if table is None or not answering:
             return
-        node = table.node if table.node in answering else answering[0]
-        bucket, placements = (await self._watch.client(node)).bucket(BUCKET), {}
-        for key in itertools.chain(*map(keys_of, _KINDS)):
-            place = parse_report(await bucket.locate(key), Place)
-            placements[key] = Placement(
-                bucket=BUCKET,
-                key=key,
-                primaries=tuple(holder.node for holder in place.primaries),
-                stand_ins=tuple(holder.node for holder in place.stand_ins),
-            )
-        self._placements, self._placements_epoch = placements, table.epoch
+        if (version := (table.epoch, self._kinds)) == self._placements_version:
+            return
+        node, placements = table.node if table.node in answering else answering[0], {}
+        for kind in self._kinds:
+            bucket = await self._open_bucket(node, kind)
+            for key in keys_of(kind):
+                place = parse_report(await bucket.locate(key), Place)
+                placements[key] = Placement(
+                    bucket=BUCKET,
+                    key=key,
+                    primaries=tuple(holder.node for holder in place.primaries),
+                    stand_ins=tuple(holder.node for holder in place.stand_ins),
+                )
+        self._placements, self._placements_version = placements, version
         self._set_n_r_w(place.n_val, self._r, self._w)
 
     def _restart_if_changed(self) -> None:
-        conditions = self._cluster.show(), self._placements_epoch, self._n, self._r, self._w
+        conditions = self._cluster.show(), self._placements_version, self._n, self._r, self._w
         if conditions != self._scored_conditions:
             for score in self._scores.values():
                 score.restart(time.monotonic())
@@ -151,16 +169,20 @@ class Load:
 
     async def _request(self, kind: str, turn: int) -> None:
         situation, clients, sent_s = self._cluster.show(), self._clients[kind], time.monotonic()
-        if not (sides := situation.sides) or not self._placements:
+        if not (sides := situation.sides):
             return
         side_turn, side = divmod(turn, len(sides))
         node = sides[side][side_turn % len(sides[side])]
-        bucket = (await self._watch.client(node)).bucket(BUCKET)
-        mode = ConsistencyMode(n=self._n, r=self._r, w=self._w, sloppy=kind == "sloppy")
         key, action = clients.next_request(side)
-        predicted = not can_be_answered(
-            self._placements[key], mode, action, node, situation.reaches
+        if key not in self._placements:
+            return
+        bucket, r, w = await self._open_bucket(node, kind), self._r, self._w
+        if kind == "consistent":
+            r = w = majority(len(self._placements[key].primaries))
+        mode = ConsistencyMode(
+            n=self._n, r=r, w=w, sloppy=kind == "sloppy", linearizable=kind == "consistent"
         )
+        predicted = not can_be_answered(self._placements[key], mode, action, node, situation.reaches)
         refused = stale = False
         try:
             if action == READ:

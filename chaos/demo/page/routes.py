@@ -15,6 +15,7 @@ from aiohttp.typedefs import Handler
 from msgspec.structs import replace
 
 from chaos.clusters.control import ClusterControl
+from chaos.demo.consistent_type import activate_consistent_type
 from chaos.demo.page.key import Answer, KeyName, KeyRequest, send
 from chaos.demo.page.load import Load, LoadChange
 from chaos.demo.page.watch import Watch
@@ -36,9 +37,9 @@ _CONTENT_SECURITY_POLICY: Final = (
 _GOSSIP_DEMO_BUCKET: Final = "demo-news"
 
 
-def add_page(app: web.Application, cluster: ClusterControl) -> None:
+def add_page(app: web.Application, cluster: ClusterControl, why_no_consistent: str) -> None:
     """Serve the page at `/`. Errors are left to the application's middleware."""
-    page = _Page(cluster)
+    page = _Page(cluster, why_no_consistent)
     app.cleanup_ctx.append(page.running)
     app.add_routes(
         [
@@ -60,10 +61,11 @@ class _GossipDemoRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 class _Page:
     """The request handlers of the page, and the state that all browsers share."""
 
-    def __init__(self, cluster: ClusterControl) -> None:
+    def __init__(self, cluster: ClusterControl, why_no_consistent: str) -> None:
         self._cluster = cluster
         self._watch = Watch(cluster)
         self._load = Load(cluster, self._watch)
+        self._load.why_no_consistent = why_no_consistent
         self._last: Answer | None = None
         self._last_command: tuple[str, str] | None = None
 
@@ -81,6 +83,9 @@ class _Page:
         await watch.refresh()
         self._note_last_command()
         situation, reports = self._cluster.show(), watch.reports
+        if self._load.why_no_consistent and reports:  # the user may have upgraded the cluster
+            node = self._cluster.nodes[min(reports)]
+            self._load.why_no_consistent = await activate_consistent_type(node)
         all_serving = {name: replace(one, state="serving") for name, one in situation.nodes.items()}
         return _json(
             {

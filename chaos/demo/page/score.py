@@ -60,7 +60,7 @@ class Result(NamedTuple):
 
 
 class Score:
-    """Counts the results of the strict or of the sloppy clients.
+    """Counts the results of one kind of client.
 
     The counts are kept per node, because the sides of a network split change over time.
     """

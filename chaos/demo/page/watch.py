@@ -66,7 +66,7 @@ class Watch:
     """
 
     def __init__(self, cluster: ClusterControl) -> None:
-        self.key = KeyName("carts", "ann")
+        self.key = KeyName(bucket="carts", key="ann")
         self.place: Place | None = None
         self.table: RoutingTable | None = None
         self._cluster = cluster
@@ -112,7 +112,7 @@ class Watch:
         """Watch another key. Raises `DynamoError` if no node can locate the key."""
         if key != self.key:
             async with self._cluster.client(*self.reports) as client:
-                place = parse_report(await client.bucket(key.bucket).locate(key.key), Place)
+                place = parse_report(await key.open_bucket(client).locate(key.key), Place)
             self._cancel()
             self.key, self.place, self._reports = key, place, {}
 
@@ -134,7 +134,7 @@ class Watch:
         return [task for task in self._polls_in_flight.values() if task.cancel()]
 
     async def _ask(self, node: str, client: Client) -> None:
-        bucket, before = client.bucket(self.key.bucket), self.reports.get(node)
+        bucket, before = self.key.open_bucket(client), self.reports.get(node)
         with suppress(DynamoError):
             gossip = parse_report(await client.gossip(), Gossip)
             if before is None or before.gossip.digest != gossip.digest:

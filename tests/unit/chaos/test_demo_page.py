@@ -99,11 +99,8 @@ def test_only_the_plotted_seconds_are_kept():
     ],
 )
 def test_a_value_stays_one_argument_of_the_shown_command(value, words):
-    assert shlex.split(KeyRequest("b", "k", "put", "n1", value).command) == [
-        "dynamo",
-        "put",
-        *words,
-    ]
+    request = KeyRequest(bucket="b", key="k", action="put", node="n1", value=value)
+    assert shlex.split(request.command) == ["dynamo", "put", *words]
 
 
 def test_a_long_or_binary_value_is_shown_as_short_text():

@@ -1,4 +1,4 @@
-// The strict and the sloppy client of each side: their refusals and stale reads, and N, R and W.
+// The three clients of each side: their refusals and stale reads, and N, R and W.
 
 import { h } from "../console/lib/dom.js";
 import { many, sum } from "../console/lib/format.js";
@@ -48,13 +48,14 @@ export function clientsPanel(state) {
     h(
       "div.side.titles",
       h("span"),
+      h("h3", "Consistent ", h("span.muted", "a majority orders")),
       h("h3", "Strict ", h("span.muted", "only primaries count")),
       h("h3", "Sloppy ", h("span.muted", "stand-ins count too")),
     ),
     h(
       "div.sides",
       { tabindex: 0, role: "group", "aria-label": "The clients of each side" },
-      load.sides.map(({ nodes, strict, sloppy }) =>
+      load.sides.map(({ nodes, consistent, strict, sloppy }) =>
         h(
           "div.side",
           { class: look(nodes) },
@@ -62,6 +63,9 @@ export function clientsPanel(state) {
             "p.chips",
             nodes.map((name) => chip(name)),
           ),
+          load.why_no_consistent
+            ? h("p.missing", load.why_no_consistent)
+            : client("consistent", consistent),
           client("strict", strict),
           client("sloppy", sloppy),
         ),

@@ -5,6 +5,7 @@ import { commands, request, run, spreadNews, watch } from "./demo.js";
 import { button, select } from "./parts.js";
 
 let chosenNode;
+let chosenQuorum = "sloppy";
 
 /** Like any client, the page writes with the context of its last read. */
 let lastRead;
@@ -13,20 +14,24 @@ export function keyBar({ key, nodes }) {
   const names = Object.keys(nodes);
   const node = () => (names.includes(chosenNode) ? chosenNode : names[0]);
   const field = (id) => document.getElementById(id);
+  const mode = key.consistent ? "consistent" : chosenQuorum;
 
-  async function watchTyped() {
-    const [, bucket, key] = field("key").value.match(/^([^/]+)\/(.+)$/) ?? [];
-    if (!key) throw new Error("Write the key as bucket/key, such as carts/ann.");
-    await watch({ bucket, key });
-    return { bucket, key };
+  /** A consistent bucket has another bucket type, so that choice changes the watched key. */
+  async function watchTyped(consistent = key.consistent) {
+    const [, bucket, typed] = field("key").value.match(/^([^/]+)\/(.+)$/) ?? [];
+    if (!typed) throw new Error("Write the key as bucket/key, such as carts/ann.");
+    await watch({ bucket, key: typed, consistent });
+    return { bucket, key: typed, consistent };
+  }
+
+  function chooseMode(chosen) {
+    if (chosen !== "consistent") chosenQuorum = chosen;
+    run(() => watchTyped(chosen === "consistent"));
   }
 
   async function send(action) {
-    const [path, value, strict] = [
-      field("key").value,
-      field("value").value,
-      field("strict").checked,
-    ];
+    const path = `${key.consistent} ${field("key").value}`;
+    const [value, strict] = [field("value").value, mode === "strict"];
     const context = lastRead?.path === path ? lastRead.context : null;
     const fields = { action, node: node(), strict, ...(action === "put" && { value, context }) };
     const answer = await request({ ...(await watchTyped()), ...fields });
@@ -48,7 +53,7 @@ export function keyBar({ key, nodes }) {
     h("h2", h("label", { for: "key" }, "Key")),
     input("key", watchTyped, { value: `${key.bucket}/${key.key}` }),
     select("through", names, node(), (name) => (chosenNode = name)),
-    h("label", h("input", { id: "strict", type: "checkbox" }), "strict"),
+    select("as", ["sloppy", "strict", "consistent"], mode, chooseMode),
     button("Get", () => send("get")),
     input("value", () => send("put"), { "aria-label": "Value", placeholder: "value" }),
     button("Put", () => send("put"), { title: "Replaces what the last Get has shown" }),

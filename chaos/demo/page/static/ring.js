@@ -92,7 +92,7 @@ function preferenceList({ place, owners, key }) {
     h(
       "p",
       h("b", "▼ ", h("bdi", `${key.bucket}/${key.key}`)),
-      `partition ${place.partition} of ${owners.length}`,
+      `partition ${place.partition} of ${owners.length}${key.consistent ? ", consistent" : ""}`,
     ),
     h("p", chips(place.primaries), "primaries"),
     place.stand_ins.length > 0 && h("p", chips(place.stand_ins), "stand-ins"),

@@ -1,4 +1,4 @@
-// The shopping cart of the Dynamo paper (section 4.4), told in steps on the real cluster.
+// The shopping cart of the Dynamo paper (section 4.4), and then a sign-up, told in steps.
 
 import { h } from "../console/lib/dom.js";
 import { listed } from "../console/lib/format.js";
@@ -19,17 +19,21 @@ const STEPS = [
   ["Heal the network", heal],
   ["Read the cart", read],
   ["Merge the siblings", merge],
+  ["Try a sign-up", beginSignUp],
+  ["Sign up twice", signUpSloppily],
+  ["Sign up consistently", signUpConsistently],
+  ["Heal and try again", signUpAgain],
 ];
 
-/** `found` is the last read of the cart, on which the next writes are based. */
-const tour = { done: 0, caption: INVITATION, sides: null, found: null };
+/** `found` is the last read of the cart, on which the next writes are based. `name` is signed up for. */
+const tour = { done: 0, caption: INVITATION, sides: null, found: null, name: null, refusedSide: 0 };
 
 export function tourPanel(state) {
   if (Object.keys(state.nodes).length < 2) return h("p.missing", "Add a node to take the tour.");
   const next = tour.done % STEPS.length;
   const [name, step] = STEPS[next];
   const advance = async () => Object.assign(tour, { caption: await step(state), done: next + 1 });
-  const end = () => Object.assign(tour, { caption: INVITATION, done: 0 });
+  const end = () => watch(CART).then(() => Object.assign(tour, { caption: INVITATION, done: 0 }));
   return h(
     "div.tour",
     h(
@@ -43,7 +47,7 @@ export function tourPanel(state) {
   );
 }
 
-/** A request for the cart, without which the tour cannot go on. */
+/** A request, by default for the cart, without which the tour cannot go on. */
 async function must(action, node, fields) {
   const answer = await request({ ...CART, action, node, ...fields });
   if (answer.failed) throw new Error(answer.said);
@@ -79,7 +83,7 @@ async function readStrictly({ place }) {
     const { failed } = await request({ ...CART, action: "get", node: side[0], strict: true });
     const beyond = place.primaries.map(({ node }) => node).filter((node) => !side.includes(node));
     if (failed)
-      return `A strict read counts only primaries, and ${side[0]} cannot reach ${listed(beyond)}. It refuses: consistent, but not available.`;
+      return `A strict read counts only primaries, and ${side[0]} cannot reach ${listed(beyond)}. It refuses, and so shows no stale cart.`;
   }
   return "Both sides answered, so the cluster is no longer split as the tour left it.";
 }
@@ -100,4 +104,49 @@ async function merge() {
   const { values, context } = tour.found;
   await must("put", tour.sides[0][0], { value: values.join(", "), context });
   return "The shop writes the merged cart with the context of its read. That replaces the siblings.";
+}
+
+async function beginSignUp(state) {
+  const isTaken = async (name) => (await must("get", tour.sides[0][0], name)).values.length > 0;
+  let number = 1;
+  do tour.name = { bucket: "users", key: `kim${number++}` };
+  while (await isTaken(tour.name)); // by an earlier tour
+  await split(state);
+  await watch(tour.name);
+  return `Carts can be merged, but a user name must have one owner. In a new split, Ann and Bob both want ${tour.name.key}.`;
+}
+
+/** Ann or Bob, through the side with this index, writes the name on condition that it is free. */
+async function signUp(side) {
+  const [person, node] = [["Ann", "Bob"][side], tour.sides[side][0]];
+  const fields = { action: "put", node, value: person, if_absent: true };
+  return { ...(await request({ ...tour.name, ...fields })), person, side };
+}
+
+async function signUpSloppily() {
+  const answers = [await signUp(0), await signUp(1)];
+  return answers.some(({ failed }) => failed)
+    ? "Not both got the name: a side of one node reaches no quorum, not even a sloppy one."
+    : "Two winners: each side saw that the name was free, and gave it away. Available, but not consistent.";
+}
+
+async function signUpConsistently({ load }) {
+  if (load.why_no_consistent) throw new Error(load.why_no_consistent);
+  await watch((tour.name = { ...tour.name, consistent: true }));
+  const answers = [await signUp(0), await signUp(1)];
+  const [winner, loser] = [false, true].map((failed) =>
+    answers.find((one) => one.failed === failed),
+  );
+  tour.refusedSide = loser?.side ?? 1;
+  return winner && loser
+    ? `In a consistent bucket, ${winner.person} wins and ${loser.person} is refused: only one side can have a majority of the primaries.`
+    : "Nobody got the name: a consistent bucket needs a majority of the key’s primaries on one side.";
+}
+
+async function signUpAgain() {
+  await verb("heal");
+  const { person, failed, condition_failed, said } = await signUp(tour.refusedSide);
+  if (failed && !condition_failed) throw new Error(said);
+  const outcome = failed ? "learns that the name is taken" : "gets the name";
+  return `The network is whole, and ${person} ${outcome}. It has one owner, at the price of a refusal in the split.`;
 }

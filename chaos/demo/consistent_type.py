@@ -1,0 +1,32 @@
+"""The demo's bucket type with consistent buckets, for the page's third client and the tours."""
+
+from typing import Final, cast
+
+from dynamo.client.reports import parse_report
+from dynamo.core.features import Feature
+from dynamo.core.reports.bucket_types import TypeList
+from dynamo.errors import DynamoError
+from dynamo.local.node_process import NodeProcess
+
+CONSISTENT_TYPE: Final = "demo-consistent"
+
+_ANSWER_S_MAX: Final = 10.0
+
+
+async def activate_consistent_type(node: NodeProcess) -> str:
+    """Create and activate the type, unless it is active. Returns why that failed, or else ""."""
+    try:
+        async with node.client(_ANSWER_S_MAX) as client:
+            level = cast("int", (await client.check_upgrade())["level"])
+            if level < Feature.CONSISTENT_BUCKETS.level:
+                return (
+                    "This demo's data is from an earlier release. To get consistent buckets, run"
+                    f" `dynamo cluster upgrade --node {node.name}`."
+                )
+            types = parse_report(await client.bucket_types(), TypeList).types
+            if all(listed.name != CONSISTENT_TYPE for listed in types):
+                await client.create_bucket_type(CONSISTENT_TYPE, {"consistent": True})
+            await client.activate_bucket_type(CONSISTENT_TYPE)
+    except DynamoError as error:
+        return f"The bucket type {CONSISTENT_TYPE} is not active yet: {error}"
+    return ""
