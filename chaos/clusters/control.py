@@ -11,8 +11,8 @@ effect on clients. In a split, a client is on the same side as the node that it 
 """
 
 import asyncio
-from collections import Counter, deque
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
 from pathlib import Path
@@ -37,6 +37,13 @@ from dynamo.local.settling import ask_removed
 
 _LOCK_WAIT_S_MAX: Final = 60.0
 _HISTORY_MAX: Final = 50
+_UNCOUNTED_KINDS: Final = {"wipe", "old-disk", "pause"}
+_REPAIR_FIGURES: Final = (
+    ["exchange_keys_pulled_total", "exchange_keys_pushed_total"],
+    ["read_repairs_total"],
+)
+
+_Figures = Mapping[str, Mapping[str, float]]
 
 ON_CHANGE_APPLIED: Final = ContextVar[Callable[[], object]]("on_change", default=lambda: None)
 """A callback that runs once a fault or repair is applied, before the nodes have noticed it."""
@@ -183,10 +190,25 @@ class ClusterControl:
     async def recover(self) -> str:
         """End all faults, start all nodes, and wait until all replicas are equal."""
         async with self._one_at_a_time():
-            self._cluster.faults.end()
-            description = await self._repair(self.nodes)
+            faults, state = self._cluster.faults, self.show()
+            before = await self.observer.figures(state.serving)
+            # A refill counts as anti-entropy too, and a paused node cannot say what it has counted.
+            uncounted = {node for node, of in before.items() if of["refill_nodes_left"]} | {
+                node for node in self.nodes if faults.on_node(node).keys() & _UNCOUNTED_KINDS
+            }
+            faults.end()
+            description = await self._repair(self.nodes, reports_conflicts=False)
             await self._cluster.wait_until_equal()
-            return description
+            after = await self.observer.figures(self.nodes.keys() - uncounted)
+            by_trees, by_reads = (
+                _count_increase(before, after, names) for names in _REPAIR_FIGURES
+            )
+            conflicts = await describe_conflicts(self.observer.client(next(iter(self.nodes))))
+            return self._record(
+                "recover",
+                f"{description} All replicas are equal, after {pluralize(by_trees, 'repair')} by"
+                f" anti-entropy and {by_reads} by reads. {conflicts}",
+            )
 
     async def reset(self) -> str:
         """Reset a test cluster to its initial state: no faults, no data, the original members."""
@@ -292,19 +314,21 @@ class ClusterControl:
         self._say(f"{words.split()[0]}: {description}")
         return description
 
-    async def _repair(self, also: Collection[str] = ()) -> str:
+    async def _repair(self, also: Collection[str] = (), *, reports_conflicts: bool = True) -> str:
         """Apply the remaining faults, and wait until all deliverable hints are delivered.
 
         Returns one line that describes the faults, the hints and, if no split remains, the keys
-        with siblings. `also` is as in `Cluster.apply`.
+        with siblings. Reading those repairs replicas. `also` is as in `Cluster.apply`.
         """
         try:
-            before = await self._count_delivered_hints()
+            before = await self.observer.figures(self.show().serving)
         finally:
             await self._cluster.apply(also)
         ON_CHANGE_APPLIED.get()()
         await self._cluster.wait_for_handoff()
-        state, delivered = self.show(), (await self._count_delivered_hints() - before).total()
+        state = self.show()
+        after = await self.observer.figures(state.serving)
+        delivered = _count_increase(before, after, ["hints_delivered_total"])
         lines = [
             await self.describe() if state.describe_faults() else "All nodes reach each other."
         ]
@@ -312,11 +336,13 @@ class ClusterControl:
         held = [sum((await self.observer.hints(node)).values()) for node in state.serving]
         if waiting := sum(held):
             lines.append(f"{pluralize(waiting, 'hint still waits', 'hints still wait')}.")
-        if len(state.sides) == 1:
+        if reports_conflicts and len(state.sides) == 1:
             lines.append(await describe_conflicts(self.observer.client(state.serving[0])))
         return " ".join(lines)
 
-    async def _count_delivered_hints(self) -> Counter[int]:
-        """By process, since a node counts from its start."""
-        figures = (await self.observer.figures(self.show().serving)).values()
-        return Counter({int(of["os_pid"]): int(of["hints_delivered_total"]) for of in figures})
+
+def _count_increase(before: _Figures, after: _Figures, names: Sequence[str]) -> int:
+    """How much these counters have grown at the nodes in `after`. A new process begins at 0."""
+    by_pid = {of["os_pid"]: of for of in before.values()}
+    pairs = [(by_pid.get(of["os_pid"], {}), of) for of in after.values()]
+    return int(sum(new[name] - old.get(name, 0) for old, new in pairs for name in names))

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
@@ -12,9 +13,23 @@ import click
 
 from chaos.demo import address
 from chaos.errors import LabError
+from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, Scope
 
 _DATA_DIR_DEFAULT: Final = Path("dynamo-demo")
 _ANSWER_S_MAX: Final = 240.0  # HTTP timeout; longer than all deadlines of one subcommand together
+
+_REFUSED_KINDS: Final = ("lose-replies", "power-cut")
+"""The demo answers these with the reason why it cannot make them, so its help leaves them out."""
+
+_NOTES: Final[dict[str | Scope, str]] = {
+    "split": "The nodes that are not named are one more side. A split replaces all earlier cuts. ",
+    Scope.TRAFFIC: "With one side, it affects all links from there to other nodes. ",
+}
+_OPTION_HELP: Final = {
+    "one_way": "Affect only what the first group sends, requests and replies.",
+    "only": "Affect only `requests`, or only `replies`.",
+    "how": "Instead of dropping the bytes, `refuse` connections or `stall` them until the heal.",
+}
 
 
 class _VerbCommand(click.Command):
@@ -121,67 +136,58 @@ def _say(line: str) -> None:
         click.echo(line)
 
 
-@demo.command(epilog=_examples("split n1,n2 n3,n4,n5", "split n1"))
-@click.argument("sides", nargs=-1, required=True)
-def split() -> None:
-    """Partition the network into sides.
+def _make_fault_command(name: str, kind: FaultKind) -> click.Command:
+    """The subcommand of a kind of fault. The demo checks the values that it is given."""
+    params: list[click.Parameter] = [click.Argument(["sides"], nargs=-1, required=True)]
+    if len(kind.groups) == 1:
+        names = ["nodes"] if kind.groups[0] == 1 else ["source", "target"]
+        params = [click.Argument([name]) for name in names]
+    for field, default in kind.options.items():
+        flag, value_type, rule = OPTIONS[field].flag, OPTIONS[field].value_type, OPTIONS[field].rule
+        text = _OPTION_HELP.get(field) or f"{rule[0].upper()}{rule[1:]}."
+        text += f"  [default: {default}]" if default else ""
+        params.append(
+            click.Option([flag, field], type=value_type, is_flag=value_type is bool, help=text)
+            if flag
+            else click.Argument([field], metavar="SECONDS", type=value_type)
+        )
+    examples = re.sub(r" \[.*?\]", "", kind.example), re.sub(r"[][]", "", kind.example)
+    ending = "`start` ends it." if kind.scope is Scope.PROCESS else "`heal` ends it."
+    return _VerbCommand(
+        name,
+        params=params,
+        short_help=kind.summary,
+        help=f"{kind.summary}\n\n{_NOTES.get(name) or _NOTES.get(kind.scope, '')}{ending}",
+        epilog=_examples(*dict.fromkeys(examples)),
+        hidden=name in _REFUSED_KINDS,
+        # So that a number such as -2.5 is not taken for an option.
+        context_settings={"ignore_unknown_options": "offset_s" in kind.options},
+    )
 
-    The nodes that are not named are one more side. A split replaces all earlier cuts.
-    """
 
-
-@demo.command(epilog=_examples("cut n1 n3", "cut n1 n2,n3 --one-way"))
-@click.argument("source")
-@click.argument("target")
-@click.option("--one-way", is_flag=True, help="Drop only what SOURCE sends, requests and replies.")
-def cut() -> None:
-    """Cut the links between two nodes or groups."""
-
-
-@demo.command(epilog=_examples("delay n1 n3 --ms 50", "delay n2"))
-@click.argument("source")
-@click.argument("target", default="")
-@click.option("--ms", "delay_ms", default=200, show_default=True, help="The delay each way.")
-def delay() -> None:
-    """Slow the links between two groups, or all of one."""
+for _name, _kind in KINDS.items():
+    demo.add_command(_make_fault_command(_name, _kind))
 
 
 @demo.command(epilog=_examples("heal", "heal n1 n3"))
 @click.argument("source", default="")
 @click.argument("target", default="")
 def heal() -> None:
-    """End cuts, delays and wrong clocks; report conflicts.
+    """End faults of links, disks and clocks; report conflicts.
 
-    It heals all links, those of SOURCE, or those between SOURCE and TARGET. It starts no node.
+    It ends all of them, those of SOURCE, or those between SOURCE and TARGET. It starts no node.
     """
-
-
-@demo.command(epilog=_examples("kill n2", "kill n4,n5"))
-@click.argument("nodes")
-def kill() -> None:
-    """Crash nodes with SIGKILL; their data stays."""
-
-
-@demo.command(epilog=_examples("pause n2", "pause n4,n5"))
-@click.argument("nodes")
-def pause() -> None:
-    """Freeze nodes, while their connections stay open."""
-
-
-@demo.command(
-    epilog=_examples("clock n2 +30", "clock n4,n5 -2.5"),
-    context_settings={"ignore_unknown_options": True},  # so that -2.5 is not taken for an option
-)
-@click.argument("nodes")
-@click.argument("offset_s", metavar="SECONDS", type=float)
-def clock() -> None:
-    """Restart nodes with a clock that is ahead or behind."""
 
 
 @demo.command(epilog=_examples("start", "start n2"))
 @click.argument("nodes", default="")
 def start() -> None:
-    """Bring back killed or paused nodes; by default all."""
+    """Bring back killed, wiped or paused nodes; by default all."""
+
+
+@demo.command(epilog=_examples("recover"))
+def recover() -> None:
+    """End all faults, and wait until all replicas are equal."""
 
 
 @demo.command(epilog=_examples("add"))

@@ -43,7 +43,7 @@ async def main(directory, data, nodes, scene_s):
         await take("two-winners", 2)
         await tab.do("Sign up consistently")
         await take("one-winner", 2)
-        await tab.do("Heal and try again", "End the tour", "kill n2")
+        await tab.do("Heal and try again", "End the tour", "wipe n2", "fill-disk n4")
         await demo.cluster.inject(Fault.parse("cut n1 n3 --one-way"))
         await take("down", scene_s / 3)
         assert tab.errors == [], tab.errors

@@ -214,6 +214,19 @@ async def test_gossip_crosses_a_split_when_it_heals_and_the_page_meets_wcag(tab,
     await expect(tab.page.locator("table")).not_to_contain_text("not yet")
 
 
+async def test_a_disk_can_be_filled_and_wiped_and_nothing_is_predicted_meanwhile(tab, demo):
+    await tab.do("Resume load", "fill-disk n2")
+    await tab.shows("the disk of n2 is full", "h1")
+    await expect(tab.row("n2")).to_contain_text("bad disk")
+    await totals_after(tab, "sloppy", 20)
+    await expect(tab.page.locator(".lab b")).to_have_text(["–"] * 3)  # noqa: RUF001
+    await tab.do("Pause load", "heal n2", "wipe n2")
+    await tab.shows("its disk is wiped", "h1")
+    await tab.do("start n2")
+    await tab.shows("all connected", "h1")
+    await demo.cluster.recover()
+
+
 async def test_markup_in_a_key_and_a_value_stays_text(tab, demo):
     key, value = "<img src=x>/?#%", "</td><img src=x onerror=alert(1)>"
     await tab.page.get_by_label("Key", exact=True).fill(f"<b>/{key}")

@@ -7,6 +7,7 @@ import signal
 import pytest
 
 from chaos.clusters.host.ports import HOST, free_ports
+from chaos.faults.kinds import KINDS, Scope
 from tests.cluster.harness import dynamo, free_base_port
 from tests.demo.processes import processes_of, until_none_is_left
 from tests.demo.proxies import with_each_proxy
@@ -20,7 +21,7 @@ def in_own_directory(tmp_path, monkeypatch):
 
 
 def demo(*options):
-    return dynamo("demo", "--nodes", 3, "--base-port", free_base_port(4) + 1, *options)
+    return dynamo("demo", "--nodes", 3, "--base-port", free_base_port(6) + 1, *options)
 
 
 async def typed(line, status=0):
@@ -44,6 +45,21 @@ async def test_no_process_outlives_the_demo(tmp_path_factory, number):
         assert await running.ends(number) == (0 if number is signal.SIGINT else -number)
     await until_none_is_left(elsewhere)
     assert "no demo runs" in await typed("demo heal", status=1)
+
+
+async def test_it_takes_every_fault_of_the_table_or_says_why_not():
+    async with demo("--nodes", 5) as running:
+        await running.says("Ctrl-C", within_s=240)
+        listed = await typed("demo --help")
+        for name, kind in KINDS.items():
+            words = re.sub(r"[][]", "", kind.example)
+            if f"  {name} " in listed:
+                await typed(f"demo {words}")
+                await running.says(f"{name}: ")
+                assert "All nodes reach each other" not in await typed("demo show")
+                await typed("demo start" if kind.scope is Scope.PROCESS else "demo heal")
+            else:
+                assert "not possible here" in await typed(f"demo {words}", status=1)
 
 
 @with_each_proxy

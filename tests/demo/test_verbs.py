@@ -74,6 +74,19 @@ async def test_each_verb_has_its_effect_when_it_returns(demo):
     assert await believed_up(cluster, "n6") == "n2,n6"
 
 
+async def test_anti_entropy_alone_mends_a_replica_whose_hint_was_wiped(demo):
+    cluster = demo.cluster
+    await cluster.inject(Fault.parse("kill n2"))
+    async with cluster.client("n1") as client:
+        await client.bucket("baskets").put("eve", b"plums", w=3)  # its primaries are n5, n1 and n2
+    assert await cluster.observer.hints("n3") == {"n2": 1}
+    await cluster.inject(Fault.parse("wipe n3"))
+    hints, by_trees, by_reads = map(int, re.findall(r"\d+", await cluster.recover()))
+    assert (hints, by_trees > 0, by_reads) == (0, True, 0)
+    assert (await cluster.observer.client("n2").bucket("baskets").local("eve"))["held"]
+    assert re.findall(r"\d+", await cluster.recover()) == ["0"] * 3
+
+
 async def test_other_sites_and_malformed_verbs_change_nothing(demo):
     kill = {"words": ["kill", "n1"]}
     for header in ("Origin", "Referer", "Host", "Sec-Fetch-Site"):

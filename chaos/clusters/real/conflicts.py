@@ -36,7 +36,7 @@ async def describe_conflicts(client: Client) -> str:
 async def _keys_in_conflict(client: Client) -> AsyncIterator[str]:
     for listed in parse_report(await client.bucket_types(), TypeList).types:
         status = parse_report(await client.bucket_type(listed.name), TypeStatus)
-        if not status.active or status.props.get("datatype"):
+        if not status.active or status.props.get("datatype") or status.props.get("consistent"):
             continue
         prefix = "" if listed.name == "default" else f"{listed.name}/"
         async for name in client.list_buckets(bucket_type=listed.name):

@@ -70,8 +70,8 @@ class Load:
     def _kinds(self) -> list[str]:
         return [kind for kind in BUCKET_TYPES if kind != "consistent" or not self.why_no_consistent]
 
-    async def _open_bucket(self, node: str, kind: str) -> BucketClient:
-        return (await self._watch.client(node)).bucket(BUCKET, bucket_type=BUCKET_TYPES[kind])
+    def _open_bucket(self, node: str, kind: str) -> BucketClient:
+        return self._watch.client(node).bucket(BUCKET, bucket_type=BUCKET_TYPES[kind])
 
     def keep_running(self) -> None:
         """Keep the load running for another `LINGER_S`. Called whenever a browser polls."""
@@ -92,7 +92,7 @@ class Load:
                     " R and W can change at any time."
                 )
             for kind in {"consistent", "strict"} & {*self._kinds}:  # the sloppy share that bucket
-                bucket = await self._open_bucket(situation.serving[0], kind)
+                bucket = self._open_bucket(situation.serving[0], kind)
                 await bucket.set_properties({"n_val": n})
         self._set_n_r_w(n, asked.r or self._r, asked.w or self._w)
         if asked.paused is not None:
@@ -148,7 +148,7 @@ class Load:
             return
         node, placements = table.node if table.node in answering else answering[0], {}
         for kind in self._kinds:
-            bucket = await self._open_bucket(node, kind)
+            bucket = self._open_bucket(node, kind)
             for key in keys_of(kind):
                 place = parse_report(await bucket.locate(key), Place)
                 placements[key] = Placement(
@@ -176,13 +176,17 @@ class Load:
         key, action = clients.next_request(side)
         if key not in self._placements:
             return
-        bucket, r, w = await self._open_bucket(node, kind), self._r, self._w
+        bucket, r, w = self._open_bucket(node, kind), self._r, self._w
         if kind == "consistent":
             r = w = majority(len(self._placements[key].primaries))
         mode = ConsistencyMode(
             n=self._n, r=r, w=w, sloppy=kind == "sloppy", linearizable=kind == "consistent"
         )
-        predicted = not can_be_answered(self._placements[key], mode, action, node, situation.reaches)
+        is_predictable = not (situation.unsteady or situation.bad_disks)
+        placement = self._placements[key]
+        predicted = is_predictable and not can_be_answered(
+            placement, mode, action, node, situation.reaches
+        )
         refused = stale = False
         try:
             if action == READ:
@@ -191,5 +195,11 @@ class Load:
                 await clients.write(bucket, mode, side, key)
         except DynamoError:
             refused = True
-        result = Result(refused, predicted, reads=action == READ and not refused, stale=stale)
+        result = Result(
+            refused,
+            predicted,
+            reads=action == READ and not refused,
+            stale=stale,
+            predictable=is_predictable,
+        )
         self._scores[kind].add(node, sent_s, result)

@@ -90,12 +90,17 @@ class _Page:
         return _json(
             {
                 "nodes": {
-                    name: {"state": node.state, "report": reports.get(name)}
+                    name: {
+                        "state": node.state,
+                        "report": reports.get(name),
+                        "has_bad_disk": name in situation.bad_disks,
+                    }
                     for name, node in situation.nodes.items()
                 },
                 "groups": replace(situation, nodes=all_serving).sides,
                 "cuts": situation.cuts,
                 "delays": situation.delays,
+                "other_faults": situation.others,
                 "owners": [nodes[0] for nodes in watch.table.replicas] if watch.table else [],
                 "key": watch.key,
                 "place": watch.place,
@@ -110,13 +115,13 @@ class _Page:
 
     async def send_request(self, request: web.Request) -> web.Response:
         asked = msgspec.json.decode(await request.read(), type=KeyRequest)
-        return self._answered(await send(await self._watch.client(asked.node), asked))
+        return self._answered(await send(self._watch.client(asked.node), asked))
 
     async def start_gossip_demo(self, request: web.Request) -> web.Response:
         """Change a bucket property that has no effect, so that the page can show gossip at work."""
         node = msgspec.json.decode(await request.read(), type=_GossipDemoRequest).node
         news = time.time_ns() // 10**6 % 10**6
-        bucket = (await self._watch.client(node)).bucket(_GOSSIP_DEMO_BUCKET)
+        bucket = self._watch.client(node).bucket(_GOSSIP_DEMO_BUCKET)
         await bucket.set_properties({"news": news}, allow_unknown=True)
         command = f"dynamo bucket update {_GOSSIP_DEMO_BUCKET} '{{\"news\":{news}}}' --node {node}"
         return self._answered(Answer(command, f"{node} has made a change, which gossip spreads."))

@@ -50,12 +50,14 @@ class Result(NamedTuple):
         refused: the request got an error, or no answer in time.
         predicted: the availability model predicted that the request would be refused.
         reads: the request was a read, and was answered.
+        predictable: no disk or link was so bad that the model does not apply.
     """
 
     refused: bool
     predicted: bool
     reads: bool
     stale: bool
+    predictable: bool = True
     requests: int = 1
 
 

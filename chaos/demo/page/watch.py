@@ -6,7 +6,7 @@ None of these requests triggers read repair.
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from typing import Final
 
 from msgspec import Struct
@@ -17,12 +17,10 @@ from chaos.errors import SettingError
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.core.cluster.routing_table import RoutingTable, decode_table
-from dynamo.core.ids import NodeId
 from dynamo.core.reports.dots import NamedDot
 from dynamo.core.reports.gossip import Gossip
-from dynamo.core.reports.holdings import Held, HeldHint, Hints
+from dynamo.core.reports.holdings import Held, HeldHint
 from dynamo.core.reports.members import Place
-from dynamo.credentials import NO_LOGIN
 from dynamo.errors import DynamoError
 
 _ANSWER_S_MAX: Final = 3.0
@@ -52,7 +50,7 @@ class Report(Struct, frozen=True):
     """One node's answers to a poll. `hints` counts its hints for all keys, by target node."""
 
     copies: Sequence[ShownCopy]
-    hints: Mapping[NodeId, int]
+    hints: Mapping[str, int]
     gossip: Gossip
 
 
@@ -70,24 +68,17 @@ class Watch:
         self.place: Place | None = None
         self.table: RoutingTable | None = None
         self._cluster = cluster
-        self._clients: dict[str, Client] = {}
-        self._open = AsyncExitStack()
         self._polls_in_flight: dict[str, asyncio.Task[None]] = {}
         self._reports: dict[str, tuple[float, Report]] = {}
 
     async def close(self) -> None:
         await asyncio.gather(*self._cancel(), return_exceptions=True)
-        await self._open.aclose()
 
-    async def client(self, node: str) -> Client:
-        """The cached client for one node. Raises `SettingError` if there is no such node."""
+    def client(self, node: str) -> Client:
+        """The observer's client of one node. Raises `SettingError` if there is no such node."""
         if node not in self._cluster.nodes:
             raise SettingError(f"there is no node {node!r:.40}")
-        url = self._cluster.url(node)
-        if url not in self._clients:
-            client = Client([url], timeout_s=_ANSWER_S_MAX, rest_s=0, **NO_LOGIN)
-            self._clients[url] = await self._open.enter_async_context(client)
-        return self._clients[url]
+        return self._cluster.observer.client(node)
 
     @property
     def reports(self) -> dict[str, Report]:
@@ -122,7 +113,7 @@ class Watch:
             node: task for node, task in self._polls_in_flight.items() if not task.done()
         }
         asked = {
-            node: asyncio.create_task(self._ask(node, await self.client(node)))
+            node: asyncio.create_task(self._ask(node))
             for node in self._cluster.show().serving
             if node not in self._polls_in_flight
         }
@@ -133,7 +124,8 @@ class Watch:
     def _cancel(self) -> list[asyncio.Task[None]]:
         return [task for task in self._polls_in_flight.values() if task.cancel()]
 
-    async def _ask(self, node: str, client: Client) -> None:
+    async def _ask(self, node: str) -> None:
+        client = self.client(node)
         bucket, before = self.key.open_bucket(client), self.reports.get(node)
         with suppress(DynamoError):
             gossip = parse_report(await client.gossip(), Gossip)
@@ -144,8 +136,7 @@ class Watch:
                     self.table, self.place = table, place
             held = parse_report(await bucket.local(self.key.key), Held)
             copies: list[Held | HeldHint] = [held, *held.hints]
-            hints = parse_report(await client.hints(), Hints).hints
-            counts = {kept.target: kept.hints for kept in hints if kept.hints}
+            counts = await self._cluster.observer.hints(node)
             report = Report([_shown(copy) for copy in copies if copy.held], counts, gossip)
             self._reports[node] = time.monotonic(), report
 

@@ -79,7 +79,9 @@ def test_a_request_from_before_a_restart_is_plotted_but_not_in_the_totals():
     score.restart(100.5)
     for node, sent_s in ("n1", 100.4), ("n2", 100.6), ("n3", 100.7):
         score.add(node, sent_s, REFUSED)
-    assert score.total(["n1", "n2"]) == {"requests": 1, "refused": 1, "predicted": 1}
+    assert score.total(["n1", "n2"]) == dict.fromkeys(
+        ["requests", "refused", "predicted", "predictable"], 1
+    )
     assert [second["refused"] for second in score.seconds(["n1", "n2"], 102)[-3:]] == [0, 3, 0]
 
 

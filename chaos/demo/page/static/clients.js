@@ -95,13 +95,13 @@ function client(kind, { total, seconds }) {
       path("stale", "reads", area),
       path("refused", "requests", area),
       path("stale", "reads", line),
-      path("predicted", "requests", line),
+      path("predicted", "predictable", line),
     ),
     h("span.scale", { "aria-hidden": "true" }, "100%"),
     h(
       "div.figures",
       figure("refused", "requests", "refused"),
-      h("p.lab", h("b", share(total.predicted, total.requests)), " predicted"),
+      h("p.lab", h("b", share(total.predicted, total.predictable)), " predicted"),
       figure("stale", "reads", "stale reads"),
     ),
   );

@@ -41,7 +41,7 @@ function draw() {
   }
 }
 
-function headline({ nodes, groups, cuts, delays }) {
+function headline({ nodes, groups, cuts, delays, other_faults }) {
   const names = Object.keys(nodes);
   const links = (ways) =>
     many(new Set(ways.map((way) => `${way.slice(0, 2).sort()}`)).size, "link");
@@ -53,6 +53,8 @@ function headline({ nodes, groups, cuts, delays }) {
     ...[...Map.groupBy(names, (name) => absence(nodes[name]))].map(
       ([why, some]) => why && `${listed(some)} ${why}`,
     ),
+    ...other_faults.slice(0, 1),
+    other_faults.length > 1 && many(other_faults.length - 1, "more fault"),
   ].filter(Boolean);
   if (troubles.length) return sign(isSplit ? "bad" : "warn", troubles.join(", "));
   if (names.some((name) => Object.keys(nodes[name].report.hints).length))

@@ -41,13 +41,15 @@ export function nodesPanel(state) {
 }
 
 function row(state, name, change) {
-  const { report, state: process } = state.nodes[name];
+  const { report, state: process, has_bad_disk } = state.nodes[name];
   const control = (text) =>
     button(text, () => verb(text, name), { "aria-label": `${text} ${name}` });
+  const controls = ["kill", "pause", "wipe", has_bad_disk ? "heal" : "fill-disk"];
+  const remark = has_bad_disk ? sign("bad", "bad disk") : role(state, name);
   return h(
     "tr",
     { key: name },
-    h("th", { scope: "row" }, chip(name), " ", h("small", role(state, name))),
+    h("th", { scope: "row" }, chip(name), " ", h("small", remark)),
     report
       ? [
           copies(report.copies),
@@ -55,7 +57,7 @@ function row(state, name, change) {
           h("td.learned", change && learned(report.gossip, change)),
         ]
       : h("td", { colspan: 4 }, sign("bad", absence(state.nodes[name]))),
-    h("td.num", (process === "serving" ? ["kill", "pause"] : ["start"]).map(control)),
+    h("td.num", (process === "serving" ? controls : ["start"]).map(control)),
   );
 }
 

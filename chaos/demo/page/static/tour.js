@@ -59,7 +59,7 @@ async function begin(state) {
   const away = names.filter((name) => !isServing(state, name));
   await watch(CART);
   if (away.length) await verb("start", away.join());
-  if (away.length || state.cuts.length || state.delays.length) await verb("heal");
+  if ([away, state.cuts, state.delays, state.other_faults].flat().length) await verb("heal");
   await must("delete", names[0]);
   // After an earlier tour, its context lets the writes replace the tombstone.
   tour.found = await must("get", names[0]);
