@@ -87,6 +87,19 @@ async def test_anti_entropy_alone_mends_a_replica_whose_hint_was_wiped(demo):
     assert re.findall(r"\d+", await cluster.recover()) == ["0"] * 3
 
 
+async def test_a_heal_names_the_writes_that_a_bucket_without_siblings_hides(demo):
+    cluster = demo.cluster
+    async with cluster.client() as client:
+        await client.bucket("baskets").set_properties({"allow_mult": False})
+    assert "hidden" not in await cluster.heal()
+    await cluster.inject(Fault.parse("split n1,n2"))
+    for node in ("n1", "n3"):
+        async with cluster.client(node) as client:
+            await client.bucket("baskets").put("bob", node.encode())  # each side has a primary
+    description = await cluster.heal()
+    assert re.search(r"hidden: 1 in bucket 'baskets'.*'bob'.*allow_mult.*consistent", description)
+
+
 async def test_other_sites_and_malformed_verbs_change_nothing(demo):
     kill = {"words": ["kill", "n1"]}
     for header in ("Origin", "Referer", "Host", "Sec-Fetch-Site"):

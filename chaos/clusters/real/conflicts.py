@@ -1,4 +1,4 @@
-"""Finds the keys that have siblings, for the report of a heal."""
+"""Finds the keys with siblings and the hidden concurrent writes, for the report of a heal."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -8,6 +8,7 @@ from typing import Final
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.core.reports.bucket_types import TypeList, TypeStatus
+from dynamo.core.reports.hidden_writes import HiddenWrites
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
 
@@ -19,6 +20,16 @@ _NAMED_MAX: Final = 5
 
 
 async def describe_conflicts(client: Client) -> str:
+    """Name the keys with siblings, and then any buckets that hide writes, with the remedies."""
+    siblings = await _describe_siblings(client)
+    try:
+        hidden = parse_report(await client.hidden_writes(), HiddenWrites)
+    except DynamoError as error:
+        return f"{siblings} Hidden writes could not be counted: {error}"
+    return f"{siblings} {hidden.sentence} {hidden.to_do}".rstrip()
+
+
+async def _describe_siblings(client: Client) -> str:
     """A sentence that names the keys with siblings, and says if not all keys could be read."""
     named, count, is_complete = list[str](), 0, False
     with suppress(TimeoutError, DynamoError):

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from chaos.checkers.recordings.recording import Operation, Outcome
-from chaos.checkers.rules.staleness import read_checks
+from chaos.checkers.rules.staleness import check_reads
 
 PLOT_WINDOW_S: Final = 60
 OPERATIONS_KEPT: Final = 32
@@ -37,7 +37,7 @@ class KeyHistory:
         """Whether a recorded read missed a write that was acknowledged before it was sent."""
         return any(
             self._operations[write].invoked_s > self._dropped_until_s
-            for check in read_checks(list(self._operations.values()), ())
+            for check in check_reads(list(self._operations.values()), ())
             if check.operation == read.index
             for write in check.missed
         )

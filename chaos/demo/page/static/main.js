@@ -26,7 +26,11 @@ function draw() {
     patch(main, [
       h(
         "header",
-        h("h1", error ? sign("bad", "The demo does not answer") : state && headline(state)),
+        h(
+          "h1",
+          { class: state?.other_faults.length > 0 && "long" },
+          error ? sign("bad", "The demo does not answer") : state && headline(state),
+        ),
         state && controls(state),
       ),
       state && [
@@ -53,10 +57,10 @@ function headline({ nodes, groups, cuts, delays, other_faults }) {
     ...[...Map.groupBy(names, (name) => absence(nodes[name]))].map(
       ([why, some]) => why && `${listed(some)} ${why}`,
     ),
-    ...other_faults.slice(0, 1),
-    other_faults.length > 1 && many(other_faults.length - 1, "more fault"),
+    ...other_faults,
   ].filter(Boolean);
-  if (troubles.length) return sign(isSplit ? "bad" : "warn", troubles.join(", "));
+  if (troubles.length)
+    return sign(isSplit ? "bad" : "warn", troubles.join(other_faults.length ? "; " : ", "));
   if (names.some((name) => Object.keys(nodes[name].report.hints).length))
     return sign("changing", "Healing: hints are still to be delivered");
   return sign("ok", names.length > 1 ? `${names.length} nodes, all connected` : "1 node");
