@@ -72,8 +72,7 @@ class Recorder(Part):
         self._samples.append(self._sample())
 
     def _mark(self) -> _Sample:
-        reader_of = self._readers.get
-        totals = {name: int(reader_of(name, int)()) for name in Counts.__struct_fields__}
+        totals = {name: int(self.read(name)) for name in Counts.__struct_fields__}
         return _Sample(self._clock_s(), totals, Latencies())
 
     def _sample(self) -> _Sample:
