@@ -93,6 +93,17 @@ async def test_siblings_that_have_emptied_each_other_are_no_key():
         assert (replies, listed, put.status) == ([0, 0, [], []], [], 204)
 
 
+async def test_it_is_deleted_over_http_only_with_its_current_etag():
+    async with front_end() as at, talking(at.node) as talk:
+        await at.talk.ask("SADD", "k", *NAMES)
+        stale = (await talk.get(f"{BUCKET}/keys/k")).headers["etag"]
+        await at.talk.ask("SADD", "k", "more")
+        current = (await talk.get(f"{BUCKET}/keys/k")).headers["etag"]
+        for tag, status, count in ((stale, 412, 1), (current, 204, 0)):
+            deleted = await talk.ask("DELETE", f"{BUCKET}/keys/k", {"If-Match": tag})
+            assert (deleted.status, await at.talk.ask("EXISTS", "k")) == (status, count)
+
+
 async def test_only_a_few_large_answers_grow_at_once(monkeypatch):
     growing, counts, advance = set(), [], selecting.Selector.advance
 

@@ -10,9 +10,9 @@ from dynamo.core import consistent
 from dynamo.core.codec import decode_value, encode_siblings, is_tombstone
 from dynamo.core.conditions import find_mismatch
 from dynamo.core.conflicts import is_live
-from dynamo.core.datatypes.join import holds_datatype
+from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.moment import Moment
-from dynamo.core.datatypes.operations import Delete, ObjectResult, ReplaceObject, Update
+from dynamo.core.datatypes.operations import Delete, ObjectResult, ReadResult, ReplaceObject, Update
 from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
 from dynamo.core.ids import Actor
 from dynamo.core.quorum import Conflicts
@@ -71,7 +71,10 @@ class ObjectUpdater:
     ) -> UpdateOutcome:
         self._winners.require_seen(request, before)
         conflicts, context = operation.conflicts, operation.context
-        view = view_of(before, conflicts, lambda: moment.now_ms, not request.primaries)
+        joined = None
+        if moment.forest is not None:  # only its chunks show whether a large collection is empty
+            joined = ReadResult(content_of(values_of(before), moment.now_ms, moment.forest))
+        view = view_of(before, conflicts, lambda: moment.now_ms, not request.primaries, joined)
         mismatch = find_mismatch(operation.condition, view.as_resource())
         result = ObjectResult(view.exists, mismatch, view.is_from_stand_ins)
         if mismatch is not None:
