@@ -189,7 +189,8 @@ class Admin:
 
     async def _coordinator_of(self, key: Key) -> tuple[int, NodeId | None]:
         """The highest leadership term that any node holds for a key, and the node that holds it."""
-        if not self._node.modes.claims_need_terms(key):
+        is_consistent = self._buckets.properties(key.bucket_type, key.bucket).consistent
+        if not (is_consistent or self._node.modes.claims_need_terms(key)):
             return 0, None
         terms = await self._node.reports.report_requests.ask("term", int, encode_key(key))
         return max(((term, node) for node, term in terms.items() if term), default=(0, None))

@@ -190,6 +190,7 @@ def test_a_new_stamp_changes_neither_the_etag_nor_the_context():
         stamps = stamps_in(held(world, KEY)[second][0])
         again = await read(world, second, KEY)
         assert stamps_in(held(world, KEY)[second][0]) > stamps
+        assert (await world.ask(second, lambda api: api.admin.locate(KEY))).coordinator == second
         assert (again.context, if_match(again)) == (old.context, if_match(old))
         assert await write(world, second, KEY, b"new", if_match(old), context_in(old))
 

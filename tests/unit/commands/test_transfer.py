@@ -71,6 +71,20 @@ async def test_export_and_import_keep_values_siblings_and_expiry(at, tmp_path, n
     assert (refused.exit_code, "allow_mult" in refused.stderr, await texts(at)) == (1, True, {})
 
 
+async def test_a_consistent_bucket_is_exported_and_imported(at, tmp_path):
+    await at.node.bucket_types.create(b"one", {"consistent": True, "n_val": 1})
+    await at.node.bucket_types.activate(b"one")
+    source, copy = (at.client.bucket(bucket, bucket_type="one") for bucket in "ab")
+    await source.put_many([("j", b"1"), ("k", b"2")])
+    await copy.put("k", b"old")
+    path = str(tmp_path / "out.jsonl")
+    assert (await run(at, "export", "--type", "one", "a", path)).exit_code == 0
+    await run(at, "import", "--type", "one", "b", path)
+    assert await texts(at, "one") == {"j": ["1"], "k": ["old"]}
+    assert (await run(at, "import", "--type", "one", "--replace", "b", path)).exit_code == 0
+    assert await texts(at, "one") == {"j": ["1"], "k": ["2"]}
+
+
 async def test_existing_keys_stay_unless_they_are_to_be_replaced(at, file):
     bucket = at.client.bucket("b", bucket_type="multi", codec=TEXT)
     await bucket.put_many([("a", "old"), ("two", "1"), ("two", "2"), ("gone", "old")])
