@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from chaos.clusters.host.packages import missing
+from chaos.clusters.host.packages import missing_packages
 from dynamo.process.installation import command_for_extra
 from dynamo.terminal.text import unguarded_stream
 
@@ -37,7 +37,7 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
         from chaos.commands import commands_without_extras
 
         commands_without_extras(arguments, prog_name=prog_name)
-    if (names := missing()) and "--simulated" not in arguments:
+    if (names := missing_packages()) and "--simulated" not in arguments:
         lack = f"needs packages that are not installed ({', '.join(names)})"
         remedy = command_for_extra("chaos")
         if arguments and {"-h", "--help"}.isdisjoint(arguments):

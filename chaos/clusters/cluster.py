@@ -19,7 +19,7 @@ from typing import ClassVar, Final
 
 from chaos.checkers.recordings.recording import TimeBounds, region_of
 from chaos.clusters.cluster_state import ClusterState
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.errors import ClusterError, NodeLost, SettingError
 from chaos.faults.active import ActiveFaults
 from chaos.faults.fault import Fault
@@ -147,7 +147,7 @@ class Cluster(ABC):
         await self._restore_snapshot(node)
         with suppress(NodeLost):
             await self._start(node)
-        self.counts[OLD_DISKS_REFUSED] += await until(has_exited, within_s=_REFUSAL_S_MAX)
+        self.counts[OLD_DISKS_REFUSED] += await wait_until(has_exited, within_s=_REFUSAL_S_MAX)
         await self._kill(node, loses_power=False)
         await self._wipe(node)
 
@@ -204,7 +204,7 @@ class Cluster(ABC):
                 reason = str(error)
             return not reason
 
-        if not await until(is_clear, within_s=self.wait_s_max):
+        if not await wait_until(is_clear, within_s=self.wait_s_max):
             raise ClusterError(f"the change is made, but after {self.wait_s_max:g} s {reason}")
 
     # -- what real and simulated nodes do differently ----------------------------------------------

@@ -20,7 +20,7 @@ from typing import Any, Final, Self
 
 from chaos.clusters.cluster_state import ClusterState
 from chaos.clusters.host.ports import HOST, free_base_port
-from chaos.clusters.proxies.toxiproxy.install import Say
+from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.clusters.real.conflicts import describe_conflicts
 from chaos.clusters.real.startup import ADDED_NODES_MAX, reset_cluster, start_proxied_cluster
 from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
@@ -69,8 +69,8 @@ class ClusterControl:
         base_port: int | None = None,
         fresh: bool = False,
         for_tests: bool = False,
-        say: Say = lambda line: None,
-        say_progress: Say = lambda line: None,
+        say: LinePrinter = lambda line: None,
+        say_progress: LinePrinter = lambda line: None,
     ) -> None:
         """Describe the cluster. Starts nothing yet.
 

@@ -19,8 +19,8 @@ _FILE: Final = "demo.url"
 
 
 @contextmanager
-def published(url: str, data_dir: Path) -> Iterator[None]:
-    """Write and lock the demo's URL file, so that `find` returns this URL until the block ends."""
+def publish_url(url: str, data_dir: Path) -> Iterator[None]:
+    """Write and lock the URL file, so that `find_demo_url` finds it until the block ends."""
     with ExitStack() as stack:
         try:
             file = stack.enter_context((data_dir / _FILE).open("wb", buffering=0))
@@ -36,7 +36,7 @@ def published(url: str, data_dir: Path) -> Iterator[None]:
         yield
 
 
-def find(data_dir: Path | None) -> str:
+def find_demo_url(data_dir: Path | None) -> str:
     """The URL of the demo in `data_dir`, or of the only one that runs from the working directory.
 
     Raises:

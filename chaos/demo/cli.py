@@ -41,7 +41,7 @@ class _VerbCommand(click.Command):
         self.params.append(click.Option(["--data-dir"], type=click.Path(path_type=Path), help=text))
 
     def invoke(self, ctx: click.Context) -> None:
-        url = address.find(ctx.params.pop("data_dir") or ctx.obj)
+        url = address.find_demo_url(ctx.params.pop("data_dir") or ctx.obj)
         host = url.removeprefix("http://")
         try:
             with closing(HTTPConnection(host, timeout=_ANSWER_S_MAX)) as connection:
@@ -53,7 +53,7 @@ class _VerbCommand(click.Command):
             ) from None
         if "error" in answer:
             raise LabError(answer["error"])
-        click.echo(answer["said"])
+        click.echo(answer["message"])
 
     def _words(self, ctx: click.Context) -> Iterator[str]:
         yield str(self.name)
@@ -123,11 +123,11 @@ def demo(
         return
     # Imported here, so that the subcommands need not load aiohttp.
     from chaos.demo.run import run_until_signal
-    from chaos.demo.server import running_demo
+    from chaos.demo.server import start_demo
     from dynamo.local.cluster import BASE_PORT_DEFAULT
 
     data_dir, base_port = data_dir or _DATA_DIR_DEFAULT, base_port or BASE_PORT_DEFAULT
-    starting = running_demo(data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=_say)
+    starting = start_demo(data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=_say)
     asyncio.run(run_until_signal(starting, _say))
 
 

@@ -9,18 +9,20 @@ from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
-from chaos.clusters.proxies.toxiproxy.install import Say
-from chaos.demo.address import published
-from chaos.demo.server import Demo
+from chaos.clusters.proxies.toxiproxy.install import LinePrinter
+from chaos.demo.address import publish_url
+from chaos.demo.server import RunningDemo
 from dynamo.process.signals import on_stop_signals, run_unless_stopped
 
 
-async def run_until_signal(starting: AbstractAsyncContextManager[Demo], say: Say) -> None:
+async def run_until_signal(
+    starting: AbstractAsyncContextManager[RunningDemo], say: LinePrinter
+) -> None:
     """Run a demo until Ctrl-C or another signal that stops a local cluster."""
 
     async def serve() -> None:
         async with starting as demo:
-            with published(demo.url, demo.cluster.data_dir):
+            with publish_url(demo.url, demo.cluster.data_dir):
                 say("\n".join(_first_steps(demo)))
                 await asyncio.Future()
 
@@ -28,7 +30,7 @@ async def run_until_signal(starting: AbstractAsyncContextManager[Demo], say: Say
     say("all stopped; the next start continues with the data, unless it has --fresh")
 
 
-def _first_steps(demo: Demo) -> Iterator[str]:
+def _first_steps(demo: RunningDemo) -> Iterator[str]:
     for name, node in demo.cluster.nodes.items():
         port = node.config.redis_port
         yield f"{name}: HTTP on {node.url}" + (f", Redis on port {port}" if port else "")

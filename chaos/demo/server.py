@@ -14,8 +14,8 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from chaos.clusters.control import ClusterControl
-from chaos.clusters.host.ports import HOST, is_free
-from chaos.clusters.proxies.toxiproxy.install import Say
+from chaos.clusters.host.ports import HOST, is_port_free
+from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.demo.consistent_type import activate_consistent_type
 from chaos.demo.page.routes import add_page
 from chaos.errors import LabError, SettingError
@@ -28,7 +28,7 @@ _BODY_BYTES_MAX: Final = 64 * 1024
 _STOP_S_MAX: Final = 0.2  # at shutdown, subcommands that run longer than this are cancelled
 
 
-class Demo(NamedTuple):
+class RunningDemo(NamedTuple):
     """A running demo, the address of its page, and why it began without consistent buckets."""
 
     cluster: ClusterControl
@@ -41,14 +41,14 @@ class _VerbRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @asynccontextmanager
-async def running_demo(
+async def start_demo(
     data_dir: Path,
     *,
     nodes: int | None = None,
     base_port: int | None = None,
     fresh: bool = False,
-    say: Say = lambda line: None,
-) -> AsyncIterator[Demo]:
+    say: LinePrinter = lambda line: None,
+) -> AsyncIterator[RunningDemo]:
     """Run a cluster and the demo's server, whose port is one below n1's, or else any free port."""
     cluster = ClusterControl(
         data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=say, say_progress=say
@@ -60,9 +60,11 @@ async def running_demo(
         await runner.setup()
         try:
             port = cluster.base_port - 1
-            listener = socket.create_server((HOST, port if base_port and is_free(port) else 0))
+            listener = socket.create_server((HOST, port if base_port and is_port_free(port) else 0))
             await web.SockSite(runner, listener).start()
-            yield Demo(cluster, f"http://{HOST}:{listener.getsockname()[1]}", why_no_consistent)
+            yield RunningDemo(
+                cluster, f"http://{HOST}:{listener.getsockname()[1]}", why_no_consistent
+            )
         finally:
             await runner.cleanup()
 
@@ -70,7 +72,7 @@ async def running_demo(
 def _make_application(cluster: ClusterControl, why_no_consistent: str) -> web.Application:
     async def handle_verb(request: web.Request) -> web.Response:
         words = msgspec.json.decode(await request.read(), type=_VerbRequest).words
-        return web.json_response({"said": await run_verb(cluster, words)})
+        return web.json_response({"message": await run_verb(cluster, words)})
 
     app = web.Application(middlewares=[_guard_middleware], client_max_size=_BODY_BYTES_MAX)
     app.router.add_post("/verbs", handle_verb)

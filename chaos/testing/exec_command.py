@@ -17,7 +17,7 @@ from aiohttp import web
 
 from chaos.clusters.control import ON_CHANGE_APPLIED, ClusterControl
 from chaos.clusters.host.ports import HOST
-from chaos.clusters.proxies.toxiproxy.install import Say
+from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.errors import LabError
 from chaos.faults.fault import Fault
 from chaos.faults.generator import DEFAULT_KINDS, FaultTarget, choose_shape, shapes_of
@@ -51,7 +51,7 @@ class CommandRun:
     """Runs the user's command once, against a new cluster under a schedule of faults."""
 
     def __init__(
-        self, command: Sequence[str], schedule: Iterator[ScheduledFault], say: Say
+        self, command: Sequence[str], schedule: Iterator[ScheduledFault], say: LinePrinter
     ) -> None:
         self._command, self._schedule, self._say = command, schedule, say
         self._process: asyncio.subprocess.Process | None = None

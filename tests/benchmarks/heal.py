@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from chaos.clusters.proxies.choice import relay_server
+from chaos.clusters.proxies.choice import make_relay_server
 from chaos.clusters.proxies.mesh import Mesh, NodePorts
 from chaos.faults.links import CutKind, split
 from dynamo.client.client import Client
@@ -45,7 +45,7 @@ async def main() -> None:
     ]
     with tempfile.TemporaryDirectory() as directory:
         async with (
-            relay_server(Path(directory)) as relay,
+            make_relay_server(Path(directory)) as relay,
             Mesh(relay.api, ports, clock_s=time.monotonic) as mesh,
             LocalCluster(
                 Path(directory) / "data",

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from chaos.clusters.host.packages import MODULES
-from chaos.clusters.proxies.probes import NAMES
+from chaos.clusters.host.packages import EXTRA_MODULES
+from chaos.clusters.proxies.probes import PROBE_NAMES
 from chaos.experiments.runner.doctor import examine
 from tests.chaos.conftest import NOWHERE
 
@@ -19,7 +19,7 @@ async def test_where_all_is_there_everything_is_found_and_tried(
     probes = await examine(print)
     assert [f"{probe.name}: {probe.description}" for probe in probes if not probe.passed] == []
     names = [probe.name for probe in probes]
-    assert names == ["Python", "dynamo", *MODULES, "ports", "Toxiproxy", *NAMES]
+    assert names == ["Python", "dynamo", *EXTRA_MODULES, "ports", "Toxiproxy", *PROBE_NAMES]
     said = {probe.name: probe.description for probe in probes}
     assert said["Toxiproxy"] == f"2.12.0: {toxiproxy_bin}, named by $TOXIPROXY_BIN"
 

@@ -12,9 +12,14 @@ from chaos.clusters.host.ports import HOST, free_ports
 from chaos.clusters.proxies import choice
 from chaos.clusters.proxies.choice import run_proxy_server
 from chaos.clusters.proxies.toxiproxy import install, installers
-from chaos.clusters.proxies.toxiproxy.api import Api
-from chaos.clusters.proxies.toxiproxy.install import find, find_or_get
-from chaos.clusters.proxies.toxiproxy.installers import RELEASE_URL, Release, Route, RouteFailed
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
+from chaos.clusters.proxies.toxiproxy.install import find_or_install, find_toxiproxy
+from chaos.clusters.proxies.toxiproxy.installers import (
+    RELEASE_URL,
+    Installer,
+    InstallFailed,
+    ReleaseAsset,
+)
 from chaos.errors import ServerMissing, SettingError
 from tests.chaos.test_toxiproxy import listening
 
@@ -52,28 +57,30 @@ def elsewhere(tmp_path: Path, **names: str) -> dict[str, str]:
 
 
 async def test_it_is_found_by_name_in_path_in_the_cache_and_where_it_runs(
-    toxiproxy_bin: Path, toxiproxy: Api, tmp_path: Path
+    toxiproxy_bin: Path, toxiproxy: ToxiproxyClient, tmp_path: Path
 ) -> None:
-    assert await find(print, elsewhere(tmp_path)) is None
+    assert await find_toxiproxy(print, elsewhere(tmp_path)) is None
 
-    named = await find(print, elsewhere(tmp_path, TOXIPROXY_BIN=str(toxiproxy_bin)))
+    named = await find_toxiproxy(print, elsewhere(tmp_path, TOXIPROXY_BIN=str(toxiproxy_bin)))
     assert named is not None
     assert named.binary == toxiproxy_bin
 
-    running = await find(print, elsewhere(tmp_path, TOXIPROXY_URL=f"http://{toxiproxy.address}"))
+    running = await find_toxiproxy(
+        print, elsewhere(tmp_path, TOXIPROXY_URL=f"http://{toxiproxy.address}")
+    )
     assert running is not None
     assert (running.binary, running.running) == (None, toxiproxy.address)
 
-    cached = install.cached_path(elsewhere(tmp_path))
+    cached = install.cached_binary_path(elsewhere(tmp_path))
     cached.parent.mkdir(parents=True)
     cached.symlink_to(toxiproxy_bin)
-    kept = await find(print, elsewhere(tmp_path))
+    kept = await find_toxiproxy(print, elsewhere(tmp_path))
     assert kept is not None
     assert kept.binary == cached
 
     in_path = tmp_path / "toxiproxy-server"
     in_path.symlink_to(toxiproxy_bin)
-    found = await find(print, elsewhere(tmp_path, PATH=str(tmp_path)))
+    found = await find_toxiproxy(print, elsewhere(tmp_path, PATH=str(tmp_path)))
     assert found is not None
     assert found.binary == in_path
 
@@ -81,11 +88,13 @@ async def test_it_is_found_by_name_in_path_in_the_cache_and_where_it_runs(
 async def test_each_place_that_fails_is_named_and_the_next_is_tried(toxiproxy_bin, tmp_path):
     old = script(tmp_path / "old" / "toxiproxy-server", "echo toxiproxy-server version 2.3.0")
     other = script(tmp_path / "other" / "toxiproxy-server", "echo I am something else")
-    cached = install.cached_path(elsewhere(tmp_path))
+    cached = install.cached_binary_path(elsewhere(tmp_path))
     cached.parent.mkdir()
     cached.symlink_to(toxiproxy_bin)
     path, said = f"{old.parent}:{other.parent}", []
-    found = await find(said.append, elsewhere(tmp_path, TOXIPROXY_BIN="/nowhere/server", PATH=path))
+    found = await find_toxiproxy(
+        said.append, elsewhere(tmp_path, TOXIPROXY_BIN="/nowhere/server", PATH=path)
+    )
     assert found.binary == cached
     named, too_old, broken = said
     assert "$TOXIPROXY_BIN: /nowhere/server" in named
@@ -96,28 +105,31 @@ async def test_each_place_that_fails_is_named_and_the_next_is_tried(toxiproxy_bi
 async def test_an_old_server_does_not_hide_a_later_one_in_path(toxiproxy_bin, tmp_path):
     old = script(tmp_path / "old" / "toxiproxy-server", "echo toxiproxy-server version 2.6.0")
     (tmp_path / old.name).symlink_to(toxiproxy_bin)
-    found = await find(print, elsewhere(tmp_path, PATH=f"{old.parent}:{tmp_path}"))
+    found = await find_toxiproxy(print, elsewhere(tmp_path, PATH=f"{old.parent}:{tmp_path}"))
     assert found.binary == tmp_path / old.name
 
 
 async def test_a_damaged_cache_and_a_wrong_address_are_named(tmp_path):
-    cached, said = install.cached_path(elsewhere(tmp_path)), []
+    cached, said = install.cached_binary_path(elsewhere(tmp_path)), []
     cached.parent.mkdir()
     cached.touch()
-    assert await find(said.append, elsewhere(tmp_path, TOXIPROXY_URL="http://host:port")) is None
+    assert (
+        await find_toxiproxy(said.append, elsewhere(tmp_path, TOXIPROXY_URL="http://host:port"))
+        is None
+    )
     assert str(cached) in said[0]
     assert "$TOXIPROXY_URL" in said[1]
 
 
 async def fails(_: Path) -> Path:
-    raise RouteFailed("the moon is full")
+    raise InstallFailed("the moon is full")
 
 
 async def test_where_it_cannot_be_had_a_sentence_says_why_and_what_to_do(tmp_path: Path) -> None:
     said: list[str] = []
-    routes = [Route("a long walk", fails), Route("a short walk", fails)]
+    routes = [Installer("a long walk", fails), Installer("a short walk", fails)]
     with pytest.raises(ServerMissing) as missing:
-        await find_or_get(said.append, elsewhere(tmp_path), routes)
+        await find_or_install(said.append, elsewhere(tmp_path), routes)
     assert "install Go 1.23" in str(missing.value)
     assert "$TOXIPROXY_BIN" in str(missing.value)
     assert "a long walk: the moon is full; a short walk: the moon is full" in str(missing.value)
@@ -136,12 +148,12 @@ async def test_it_is_got_by_the_first_way_that_leads_to_a_server_that_runs(
         return Path(shutil.copy(toxiproxy_bin, directory / "server"))
 
     said: list[str] = []
-    routes = [Route("a fake", no_server), Route("a copy", copied)]
+    routes = [Installer("a fake", no_server), Installer("a copy", copied)]
     environment = elsewhere(tmp_path)
-    found = await find_or_get(said.append, environment, routes)
-    assert found.binary == install.cached_path(environment)
+    found = await find_or_install(said.append, environment, routes)
+    assert found.binary == install.cached_binary_path(environment)
     assert "I am something else" in heard(said)
-    again = await find_or_get(said.append, environment, [Route("never", fails)])
+    again = await find_or_install(said.append, environment, [Installer("never", fails)])
     assert again.binary == found.binary
     assert [path.name for path in found.binary.parent.iterdir()] == [found.binary.name]
 
@@ -152,9 +164,9 @@ async def test_two_that_get_it_at_once_do_not_hurt_each_other(
     async def copied(directory: Path) -> Path:
         return Path(shutil.copy(toxiproxy_bin, directory / "server"))
 
-    environment, routes = elsewhere(tmp_path), [Route("a copy", copied)]
-    await asyncio.gather(*(find_or_get(print, environment, routes) for _ in range(3)))
-    cached = install.cached_path(environment)
+    environment, routes = elsewhere(tmp_path), [Installer("a copy", copied)]
+    await asyncio.gather(*(find_or_install(print, environment, routes) for _ in range(3)))
+    cached = install.cached_binary_path(environment)
     assert list(cached.parent.iterdir()) == [cached]
 
 
@@ -165,8 +177,8 @@ async def test_an_old_toolchain_is_passed_over(
     go.write_text("#!/bin/sh\necho go1.19.8\n")
     go.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    _, installed, _ = installers.default_routes()
-    with pytest.raises(RouteFailed, match=r"go1\.19\.8 is older than 1\.23"):
+    _, installed, _ = installers.default_installers()
+    with pytest.raises(InstallFailed, match=r"go1\.19\.8 is older than 1\.23"):
         await installed.get(tmp_path)
 
 
@@ -178,9 +190,9 @@ async def test_a_build_that_makes_no_progress_is_given_up(
     go.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(installers, "SILENCE_S_MAX", 0.5)
-    _, installed, _ = installers.default_routes()
+    _, installed, _ = installers.default_installers()
     async with asyncio.timeout(5):
-        with pytest.raises(RouteFailed, match=r"go install -v made no progress for 0.5 s"):
+        with pytest.raises(InstallFailed, match=r"go install -v made no progress for 0.5 s"):
             await installed.get(tmp_path)
 
 
@@ -189,7 +201,7 @@ async def test_a_build_that_makes_progress_may_take_any_time(tmp_path, monkeypat
     script(tmp_path / "go", f'[ "$1" = env ] && echo go1.30.1 && exit; {build}')
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(installers, "SILENCE_S_MAX", 1.0)
-    _, installed, _ = installers.default_routes()
+    _, installed, _ = installers.default_installers()
     assert await installed.get(tmp_path) == tmp_path / "server"
 
 
@@ -200,11 +212,11 @@ async def test_a_download_that_is_not_what_was_pinned_is_refused(
         assert url == installers.RELEASE_URL + "toxiproxy-server-linux-amd64"
         return b"something"
 
-    monkeypatch.setattr(installers, "_downloaded", something)
+    monkeypatch.setattr(installers, "_download", something)
     monkeypatch.setattr("platform.system", lambda: "Linux")
     monkeypatch.setattr("platform.machine", lambda: "x86_64")
-    release, *_ = installers.default_routes()
-    with pytest.raises(RouteFailed, match="hashes to"):
+    release, *_ = installers.default_installers()
+    with pytest.raises(InstallFailed, match="hashes to"):
         await release.get(tmp_path)
     assert os.listdir(tmp_path) == []
 
@@ -246,7 +258,7 @@ async def test_a_choice_that_cannot_be_met_is_an_error(tmp_path):
 
 async def test_a_release_that_downloads_at_once_is_used(toxiproxy_bin, tmp_path, monkeypatch):
     content = toxiproxy_bin.read_bytes()
-    release = Release("server", hashlib.sha256(content).hexdigest())
+    release = ReleaseAsset("server", hashlib.sha256(content).hexdigest())
     monkeypatch.setattr(installers, "RELEASES", dict.fromkeys(installers.RELEASES, release))
 
     async def send_release(reader, writer):

@@ -11,8 +11,8 @@ import pytest
 from chaos.checkers.recordings.recording import TimeBounds
 from chaos.clusters.host.ports import HOST, free_base_port, free_ports
 from chaos.clusters.proxies.mesh import Mesh, NodePorts
-from chaos.clusters.proxies.probes import FRAME, Answer, Connection
-from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.probes import ECHO_FRAME, ProbeAnswer, ProbeConnection
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.errors import MeshError, SettingError
 from chaos.faults.links import (
@@ -51,7 +51,7 @@ class Network:
     got: dict[str, int] = field(default_factory=dict)
     listeners: list[asyncio.Server] = field(default_factory=list)
     writers: list[asyncio.StreamWriter] = field(default_factory=list)
-    connections: list[Connection] = field(default_factory=list)
+    connections: list[ProbeConnection] = field(default_factory=list)
 
     async def listen(self, node: str, port: int) -> None:
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -66,24 +66,26 @@ class Network:
         self.got[node] = 0
         self.listeners.append(await asyncio.start_server(serve, HOST, port))
 
-    async def dial(self, source: NodeId, target: NodeId) -> Connection:
-        connection = await Connection.to(self.mesh.peer_addresses(source)[target])
+    async def dial(self, source: NodeId, target: NodeId) -> ProbeConnection:
+        connection = await ProbeConnection.open(self.mesh.peer_addresses(source)[target])
         self.connections.append(connection)
         return connection
 
-    async def ask(self, source: NodeId, target: NodeId) -> Answer:
+    async def ask(self, source: NodeId, target: NodeId) -> ProbeAnswer:
         """What comes of a request on a new connection."""
         try:
             connection = await self.dial(source, target)
         except ConnectionRefusedError:
-            return Answer.REFUSED
+            return ProbeAnswer.REFUSED
         return await connection.ask()
 
     async def reached(self) -> set[tuple[str, str]]:
         """Who has answers from whom."""
         pairs = [(a, b) for a in NODES for b in NODES if a != b]
         answers = await asyncio.gather(*(self.ask(a, b) for a, b in pairs))
-        return {pair for pair, answer in zip(pairs, answers, strict=True) if answer is Answer.OK}
+        return {
+            pair for pair, answer in zip(pairs, answers, strict=True) if answer is ProbeAnswer.OK
+        }
 
     async def broken(self) -> list[Link]:
         """Links that are not as they should be."""
@@ -102,7 +104,7 @@ class Network:
 
 @asynccontextmanager
 async def network(
-    api: Api,
+    api: ToxiproxyClient,
     *,
     bypassed: Collection[Link] = (),
     clock_s: Callable[[], float] | None = None,
@@ -126,7 +128,7 @@ async def toxify(mesh, name, links, *toxics):
 
 
 @pytest.fixture
-async def net(proxy_api: Api) -> AsyncIterator[Network]:
+async def net(proxy_api: ToxiproxyClient) -> AsyncIterator[Network]:
     async with network(proxy_api) as made:
         yield made
 
@@ -144,16 +146,16 @@ async def test_each_link_has_an_address_of_its_own_that_leads_to_its_target(net:
         before = net.got[target]
         for source in NODES:
             if source != target:
-                assert await net.ask(source, target) is Answer.OK
-        assert net.got[target] == before + 3 * len(FRAME)
+                assert await net.ask(source, target) is ProbeAnswer.OK
+        assert net.got[target] == before + 3 * len(ECHO_FRAME)
 
 
 async def test_a_client_reaches_the_http_port_of_a_node(net: Network) -> None:
     host, _, port = net.mesh.url("c1", N2).removeprefix("http://").rpartition(":")
-    connection = await Connection.to(Address(host, int(port)))
+    connection = await ProbeConnection.open(Address(host, int(port)))
     net.connections.append(connection)
-    assert await connection.ask() is Answer.OK
-    assert net.got["http of n2"] == len(FRAME)
+    assert await connection.ask() is ProbeAnswer.OK
+    assert net.got["http of n2"] == len(ECHO_FRAME)
 
 
 # Cuts
@@ -174,28 +176,28 @@ async def test_one_way_stops_requests_of_one_and_replies_of_the_same(
     net: Network, kind: CutKind
 ) -> None:
     await net.mesh.cut("deaf", one_way([N1], [N2]), kind)
-    assert await net.ask(N1, N2) is Answer.SILENCE
-    assert await net.ask(N2, N1) is Answer.SILENCE
-    assert (net.got[N1], net.got[N2]) == (len(FRAME), 0)
-    assert await net.ask(N1, N3) is Answer.OK
+    assert await net.ask(N1, N2) is ProbeAnswer.SILENCE
+    assert await net.ask(N2, N1) is ProbeAnswer.SILENCE
+    assert (net.got[N1], net.got[N2]) == (len(ECHO_FRAME), 0)
+    assert await net.ask(N1, N3) is ProbeAnswer.OK
 
 
 async def test_requests_and_replies_can_be_lost_apart(net: Network) -> None:
     await net.mesh.cut("asked", requests_only(one_way([N1], [N2])), CutKind.DROP)
     await net.mesh.cut("said", replies_only(one_way([N1], [N3])), CutKind.DROP)
-    assert await net.ask(N1, N2) is Answer.SILENCE
-    assert await net.ask(N2, N1) is Answer.OK
-    assert await net.ask(N1, N3) is Answer.OK
+    assert await net.ask(N1, N2) is ProbeAnswer.SILENCE
+    assert await net.ask(N2, N1) is ProbeAnswer.OK
+    assert await net.ask(N1, N3) is ProbeAnswer.OK
     before = net.got[N1]
-    assert await net.ask(N3, N1) is Answer.SILENCE
-    assert net.got[N1] == before + len(FRAME), "it was asked, and only the reply was lost"
+    assert await net.ask(N3, N1) is ProbeAnswer.SILENCE
+    assert net.got[N1] == before + len(ECHO_FRAME), "it was asked, and only the reply was lost"
 
 
 async def test_a_cut_of_clients_leaves_the_nodes_alone(net: Network) -> None:
     await net.mesh.cut("lonely", between("c1", N2), CutKind.REFUSE)
     _, _, port = net.mesh.url("c1", N2).rpartition(":")
     with pytest.raises(ConnectionRefusedError):
-        await Connection.to(Address(HOST, int(port)))
+        await ProbeConnection.open(Address(HOST, int(port)))
     assert await net.reached() == EVERYBODY
 
 
@@ -208,12 +210,12 @@ async def test_a_latency_stays_while_a_cut_comes_and_goes(net: Network, kind: Cu
     await toxify(net.mesh, "wan", net.mesh.node_links, slow)
     before = await net.mesh.states()
     await net.mesh.cut("pair", between(N1, N2), kind)
-    assert await net.ask(N1, N2) is not Answer.OK
+    assert await net.ask(N1, N2) is not ProbeAnswer.OK
     await net.mesh.heal("pair")
     assert await net.mesh.states() == before
     assert before[Link(N1, N2)] == LinkState(toxics={"wan.latency_upstream": slow})
     assert before[Link("c1", N2)] == LinkState()
-    assert await net.ask(N1, N2) is Answer.OK
+    assert await net.ask(N1, N2) is ProbeAnswer.OK
 
 
 @pytest.mark.parametrize(
@@ -233,10 +235,10 @@ async def test_what_two_cuts_share_is_healed_with_the_last(
     await net.mesh.cut("alone", isolate(N1, NODES), second)
     await net.mesh.heal("pair")
     answers = await asyncio.gather(net.ask(N1, N2), net.ask(N1, N3), net.ask(N2, N3))
-    assert [answer is Answer.OK for answer in answers] == [False, False, True]
+    assert [answer is ProbeAnswer.OK for answer in answers] == [False, False, True]
     await net.mesh.heal("alone")
     assert await net.broken() == []
-    assert await net.ask(N1, N2) is Answer.OK
+    assert await net.ask(N1, N2) is ProbeAnswer.OK
 
 
 async def test_faults_that_begin_at_the_same_moment_all_come_about(net: Network) -> None:
@@ -274,11 +276,11 @@ async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhi
     links = [Link(N1, N2)]
     await toxify(net.mesh, "wan", links, latency(UP, 5))
     connection = await net.dial(N1, N2)
-    assert await connection.ask() is Answer.OK
+    assert await connection.ask() is ProbeAnswer.OK
     await net.mesh.cut("pair", one_way([N1], [N2]), CutKind.STALL)
     before = net.got[N2]
     for _ in range(5):
-        await connection.send(FRAME)
+        await connection.send(ECHO_FRAME)
         await asyncio.sleep(0.02)  # so that they go in pieces of their own
     async with asyncio.timeout(10):
         await toxify(net.mesh, "wan", links, latency(UP, 9))
@@ -286,8 +288,8 @@ async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhi
         await net.mesh.heal("wan")
         assert net.got[N2] == before, "nothing slipped through"
         await net.mesh.heal("pair")
-    assert await connection.hear(5 * len(FRAME), 5) is Answer.OK
-    assert net.got[N2] == before + 5 * len(FRAME)
+    assert await connection.receive(5 * len(ECHO_FRAME), 5) is ProbeAnswer.OK
+    assert net.got[N2] == before + 5 * len(ECHO_FRAME)
     assert (await net.mesh.states())[links[0]].toxics == {
         "thin.bandwidth_upstream": bandwidth(UP, 50)
     }
@@ -296,39 +298,39 @@ async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhi
 async def test_a_stall_of_replies_that_nobody_awaits_any_more_ends_at_once(net: Network) -> None:
     connections = [await net.dial(N1, N2) for _ in range(4)]
     for connection in connections:
-        assert await connection.ask() is Answer.OK
+        assert await connection.ask() is ProbeAnswer.OK
     await net.mesh.cut("mute", replies_only(one_way([N2], [N1])), CutKind.STALL)
     before = net.got[N2]
     for _ in range(8):
         for connection in connections:
-            await connection.send(FRAME)
+            await connection.send(ECHO_FRAME)
         await asyncio.sleep(0.01)
     await eventually(
-        lambda: net.got[N2] == before + 32 * len(FRAME), within_s=5, what="all was asked"
+        lambda: net.got[N2] == before + 32 * len(ECHO_FRAME), within_s=5, what="all was asked"
     )
     for connection in connections:
         connection.close()
     async with asyncio.timeout(4):  # 5 s and more, where the toxic is simply removed
         await net.mesh.heal("mute")
-        assert await net.ask(N1, N2) is Answer.OK
+        assert await net.ask(N1, N2) is ProbeAnswer.OK
 
 
 # Honesty
 
 
 async def test_an_edge_begins_before_the_first_request_and_ends_after_the_last_reply(
-    proxy_api: Api, monkeypatch: pytest.MonkeyPatch
+    proxy_api: ToxiproxyClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ticks = itertools.count()
     taken: list[int] = []
-    apply = Api.apply
+    apply = ToxiproxyClient.apply
 
-    async def noted(self: Api, proxy: str, step: Step) -> None:
+    async def noted(self: ToxiproxyClient, proxy: str, step: Step) -> None:
         taken.append(next(ticks))
         await apply(self, proxy, step)
         taken.append(next(ticks))
 
-    monkeypatch.setattr(Api, "apply", noted)
+    monkeypatch.setattr(ToxiproxyClient, "apply", noted)
     async with network(proxy_api, clock_s=lambda: float(next(ticks))) as net:
         edge = await net.mesh.cut("pair", between(N1, N2), CutKind.DROP)
     assert edge == TimeBounds(from_s=min(taken) - 1.0, until_s=max(taken) + 1.0)
@@ -338,25 +340,27 @@ async def test_an_edge_begins_before_the_first_request_and_ends_after_the_last_r
 async def test_a_change_that_does_not_come_about_is_an_error(
     net: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    apply = Api.apply
+    apply = ToxiproxyClient.apply
 
-    async def forgetful(self: Api, proxy: str, step: Step) -> None:
+    async def forgetful(self: ToxiproxyClient, proxy: str, step: Step) -> None:
         if not (proxy.endswith("n1~n2") and isinstance(step, AddToxic)):
             await apply(self, proxy, step)
 
-    monkeypatch.setattr(Api, "apply", forgetful)
+    monkeypatch.setattr(ToxiproxyClient, "apply", forgetful)
     with pytest.raises(MeshError, match=r"others: n1>n2$"):
         await net.mesh.cut("halves", split(([N1, N2], [N3, N4])) | between(N1, N2), CutKind.DROP)
 
 
-async def test_a_proxy_that_somebody_else_removed_is_an_error(net: Network, proxy_api: Api) -> None:
+async def test_a_proxy_that_somebody_else_removed_is_an_error(
+    net: Network, proxy_api: ToxiproxyClient
+) -> None:
     name = next(name for name in await proxy_api.proxies() if name.endswith("n3~n1"))
     await proxy_api.delete([name])
     with pytest.raises(MeshError, match="n3>n1"):
         await net.mesh.cut("pair", between(N1, N2), CutKind.REFUSE)
 
 
-async def test_the_proxies_of_others_are_left_alone(proxy_api: Api) -> None:
+async def test_the_proxies_of_others_are_left_alone(proxy_api: ToxiproxyClient) -> None:
     theirs = ProxySpec("theirs", Address(HOST, *free_ports(1)), Address(HOST, 1))
     slow = AddToxic("slow", latency(UP, 5))
     await proxy_api.create(theirs)
@@ -368,7 +372,7 @@ async def test_the_proxies_of_others_are_left_alone(proxy_api: Api) -> None:
     assert await proxy_api.proxies() == before
 
 
-async def test_nothing_is_left_of_a_mesh_whose_user_failed(proxy_api: Api) -> None:
+async def test_nothing_is_left_of_a_mesh_whose_user_failed(proxy_api: ToxiproxyClient) -> None:
     before = await proxy_api.proxies()
 
     async def fail() -> None:
@@ -382,14 +386,14 @@ async def test_nothing_is_left_of_a_mesh_whose_user_failed(proxy_api: Api) -> No
 
 
 async def test_a_bypassed_link_ignores_every_fault_and_the_mesh_does_not_notice(
-    proxy_api: Api,
+    proxy_api: ToxiproxyClient,
 ) -> None:
     async with network(proxy_api, bypassed=[Link(N1, N3)]) as net:
         await net.mesh.cut("halves", split(([N1, N2], [N3, N4])), CutKind.DROP)
         assert await net.reached() == {(N1, N2), (N2, N1), (N3, N4), (N4, N3), (N1, N3)}
 
 
-async def test_what_does_not_exist_is_refused(net: Network, proxy_api: Api) -> None:
+async def test_what_does_not_exist_is_refused(net: Network, proxy_api: ToxiproxyClient) -> None:
     with pytest.raises(SettingError, match="no fault 'b'"):
         await net.mesh.heal("b")
     with pytest.raises(SettingError, match="n1>n9"):
@@ -404,19 +408,19 @@ async def test_what_does_not_exist_is_refused(net: Network, proxy_api: Api) -> N
 @pytest.mark.linux
 async def test_the_bytes_of_a_link_are_those_that_came_back_on_it(net: Network) -> None:
     connection = await net.dial(N1, N2)
-    assert await connection.ask() is Answer.OK
+    assert await connection.ask() is ProbeAnswer.OK
 
     async def carried(link: str) -> int:
         return (await net.mesh.link_bytes())[link]
 
-    await eventually_is(lambda: carried("n1>n2"), len(FRAME))
+    await eventually_is(lambda: carried("n1>n2"), len(ECHO_FRAME))
     await net.mesh.cut("mute", replies_only(one_way([N2], [N1])), CutKind.DROP)
-    assert await connection.ask() is Answer.SILENCE
-    assert await carried("n1>n2") == len(FRAME)
+    assert await connection.ask() is ProbeAnswer.SILENCE
+    assert await carried("n1>n2") == len(ECHO_FRAME)
     connection.close()
     await net.mesh.heal("mute")
-    assert await net.ask(N1, N2) is Answer.OK
-    await eventually_is(lambda: carried("n1>n2"), 2 * len(FRAME))
+    assert await net.ask(N1, N2) is ProbeAnswer.OK
+    await eventually_is(lambda: carried("n1>n2"), 2 * len(ECHO_FRAME))
     assert await carried("n2>n1") == 0
 
 

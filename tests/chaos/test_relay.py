@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 
 from chaos.clusters.host.ports import HOST, free_ports
-from chaos.clusters.proxies.choice import relay_server
+from chaos.clusters.proxies.choice import make_relay_server
 from chaos.clusters.proxies.relay.proxy import Proxy
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.faults.links import STALL_MS, Stream, latency, timeout
@@ -39,7 +39,7 @@ async def test_it_starts_although_another_package_chaos_is_on_the_path(tmp_path,
     (tmp_path / "chaos" / "__init__.py").touch()
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.chdir(tmp_path)
-    async with relay_server(tmp_path) as server:
+    async with make_relay_server(tmp_path) as server:
         assert await server.api.version()
 
 
@@ -99,7 +99,7 @@ async def test_a_stall_makes_the_sender_wait_and_loses_nothing():
 
 async def test_other_sites_and_malformed_requests_change_nothing(tmp_path):
     proxy = {"name": "a", "listen": f"{HOST}:70000", "upstream": "", "enabled": True}
-    async with relay_server(tmp_path) as server:
+    async with make_relay_server(tmp_path) as server:
         url, before = f"http://{server.api.address}/proxies", await server.api.proxies()
         for status, request in [
             (

@@ -5,7 +5,7 @@ from contextlib import aclosing
 
 import pytest
 
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.experiments.catalogue.leader import LeaderComparison, _fault
 from chaos.experiments.trial.deployments.deployment import Wiring
 from chaos.experiments.trial.deployments.sentinel import RedisWithSentinel
@@ -34,11 +34,11 @@ async def test_a_primary_that_is_cut_off_keeps_its_clients_and_is_replaced(toxip
 
         cut = _fault(plan, await master_of(plan.clients[0]))
         await store.cluster.inject(cut, "primary")
-        assert await until(is_replaced, within_s=20)
+        assert await wait_until(is_replaced, within_s=20)
         assert await master_of(plan.clients[0]) == "n1"
         assert not await store.has_converged(())
         await store.cluster.heal("primary")
-        assert await until(lambda: store.has_converged(()), within_s=20)
+        assert await wait_until(lambda: store.has_converged(()), within_s=20)
 
 
 async def test_a_write_whose_wait_is_refused_may_have_had_an_effect():

@@ -12,9 +12,15 @@ from pathlib import Path
 import pytest
 
 from chaos.clusters.host.ports import free_ports
-from chaos.clusters.proxies.probes import NAMES, PRIMITIVES, EchoServer, observe, prove
+from chaos.clusters.proxies.probes import (
+    PRIMITIVES,
+    PROBE_NAMES,
+    EchoServer,
+    observe_fault,
+    run_probes,
+)
 from chaos.clusters.proxies.toxiproxy import server
-from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.clusters.proxies.toxiproxy.server import VERSION, ProxyServer, ToxiproxyServer
 from chaos.errors import MeshError
@@ -31,29 +37,31 @@ HOST = "127.0.0.1"
 # What it does to connections
 
 
-async def test_it_breaks_connections_as_the_experiments_rely_on(proxy_api: Api) -> None:
-    probes = await prove(proxy_api)
-    assert [probe.name for probe in probes] == list(NAMES)
+async def test_it_breaks_connections_as_the_experiments_rely_on(proxy_api: ToxiproxyClient) -> None:
+    probes = await run_probes(proxy_api)
+    assert [probe.name for probe in probes] == list(PROBE_NAMES)
     assert [f"{probe.name}: {probe.description}" for probe in probes if not probe.passed] == []
     assert not [name for name in await proxy_api.proxies() if name.startswith("probe")]
 
 
-async def test_a_fault_that_does_nothing_is_not_taken_for_one_that_works(proxy_api: Api) -> None:
+async def test_a_fault_that_does_nothing_is_not_taken_for_one_that_works(
+    proxy_api: ToxiproxyClient,
+) -> None:
     ports = free_ports(2)
-    async with EchoServer.made(proxy_api, (ports[0], ports[1])) as scratch:
-        seen = await observe(scratch, LinkState())
-    assert not any(primitive.fits(seen) for primitive in PRIMITIVES)
+    async with EchoServer.on_ports(proxy_api, (ports[0], ports[1])) as echo:
+        seen = await observe_fault(echo, LinkState())
+    assert not any(primitive.matches(seen) for primitive in PRIMITIVES)
 
 
 async def test_a_primitive_that_is_broken_fails_its_probe(
-    proxy_api: Api, monkeypatch: pytest.MonkeyPatch
+    proxy_api: ToxiproxyClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def lazy(self: Api, proxy: str, step: object) -> None:
+    async def lazy(self: ToxiproxyClient, proxy: str, step: object) -> None:
         del self, proxy, step
 
-    monkeypatch.setattr(Api, "apply", lazy)
+    monkeypatch.setattr(ToxiproxyClient, "apply", lazy)
     with pytest.raises(MeshError, match="has"):
-        await prove(proxy_api, ["refuse"])
+        await run_probes(proxy_api, ["refuse"])
 
 
 async def test_a_delay_keeps_the_order_and_does_not_slow_a_large_transfer(proxy_api):
@@ -84,7 +92,7 @@ async def test_a_connection_to_a_server_that_is_down_is_closed(proxy_api):
 # The interface
 
 
-async def test_it_says_what_it_refuses_and_why(proxy_api: Api) -> None:
+async def test_it_says_what_it_refuses_and_why(proxy_api: ToxiproxyClient) -> None:
     (port,) = free_ports(1)
     spec = ProxySpec("a", Address(HOST, port), Address(HOST, 1))
     slow = AddToxic("slow", latency(Stream.UPSTREAM, 5))
@@ -106,7 +114,7 @@ def replace_name(spec: ProxySpec, name: str) -> ProxySpec:
     return spec._replace(name=name)
 
 
-async def test_to_create_what_is_there_makes_it_anew(proxy_api: Api) -> None:
+async def test_to_create_what_is_there_makes_it_anew(proxy_api: ToxiproxyClient) -> None:
     (port,) = free_ports(1)
     spec = ProxySpec("a", Address(HOST, port), Address(HOST, 1))
     await proxy_api.create(spec)
@@ -115,7 +123,7 @@ async def test_to_create_what_is_there_makes_it_anew(proxy_api: Api) -> None:
     assert (await proxy_api.proxies())["a"] == (spec, LinkState())
 
 
-async def test_of_several_proxies_all_or_none_are_made(proxy_api: Api) -> None:
+async def test_of_several_proxies_all_or_none_are_made(proxy_api: ToxiproxyClient) -> None:
     free, taken = free_ports(2)
     upstream = Address(HOST, 1)
     before = set(await proxy_api.proxies())
@@ -131,7 +139,7 @@ async def test_of_several_proxies_all_or_none_are_made(proxy_api: Api) -> None:
 
 
 async def test_the_http_proxy_of_the_environment_is_not_asked_for_the_way_to_this_machine(
-    proxy_api: Api, monkeypatch: pytest.MonkeyPatch
+    proxy_api: ToxiproxyClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"):
         monkeypatch.setenv(name, NOWHERE)
@@ -169,7 +177,7 @@ async def test_a_server_that_never_answers_is_given_up_in_time() -> None:
     async with (
         asyncio.timeout(5),
         listening(free_ports(1)[0], silent) as address,
-        Api(address, call_s_max=0.1) as api,
+        ToxiproxyClient(address, call_s_max=0.1) as api,
     ):
         with pytest.raises(MeshError, match=r"no answer in"):
             await api.version()
@@ -186,7 +194,7 @@ async def test_a_server_whose_answer_has_no_end_is_given_up_in_time() -> None:
     async with (
         asyncio.timeout(5),
         listening(free_ports(1)[0], trickle) as address,
-        Api(address, call_s_max=0.1) as api,
+        ToxiproxyClient(address, call_s_max=0.1) as api,
     ):
         with pytest.raises(MeshError, match=r"no answer in 0.1 s"):
             await api.version()
@@ -198,13 +206,13 @@ async def test_somebody_else_s_answer_is_not_taken_for_toxiproxy_s() -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nConnection: close\r\n\r\nhello")
         writer.close()
 
-    async with listening(free_ports(1)[0], other) as address, Api(address) as api:
+    async with listening(free_ports(1)[0], other) as address, ToxiproxyClient(address) as api:
         with pytest.raises(MeshError, match="no answer of Toxiproxy: b'hello'"):
             await api.proxies()
 
 
 async def test_where_nobody_listens_it_says_so() -> None:
-    async with Api(Address(HOST, *free_ports(1))) as api:
+    async with ToxiproxyClient(Address(HOST, *free_ports(1))) as api:
         with pytest.raises(MeshError, match="it is not there"):
             await api.version()
 
@@ -227,7 +235,7 @@ async def test_two_servers_of_one_process_do_not_mix(toxiproxy_bin: Path, tmp_pa
 async def test_it_is_gone_afterwards(proxy_server: ProxyServer) -> None:
     async with proxy_server as running:
         address = running.api.address
-    async with Api(address) as api:
+    async with ToxiproxyClient(address) as api:
         with pytest.raises(MeshError, match="it is not there"):
             await api.version()
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from tests.cluster.harness import START_S_MAX, dynamo, eventually, free_base_port, is_free
+from tests.cluster.harness import START_S_MAX, dynamo, eventually, free_base_port, is_port_free
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 
@@ -49,7 +49,7 @@ async def test_even_a_paused_process_ends_with_a_supervisor_that_is_killed(tmp_p
         await supervisor.says(serving(1))
         os.kill(pid_in(tmp_path / "a"), signal.SIGSTOP)
         await supervisor.ends(signal.SIGKILL)
-        await eventually(lambda: is_free(port), within_s=30, what="the node ends")
+        await eventually(lambda: is_port_free(port), within_s=30, what="the node ends")
 
 
 @pytest.mark.thorough
@@ -82,7 +82,7 @@ async def test_a_single_node_gets_more_processes_and_then_fewer(tmp_path):
         assert (tmp_path / "copy/processes/3/format.json").exists()
         await client.commit_plan((await client.plan_changes({"leave": ["a-3"]}))["plan"])
         await supervisor.says("a-3 holds nothing any more", within_s=120)
-        await eventually(lambda: is_free(port + 2), within_s=30, what="a-3 exits")
+        await eventually(lambda: is_port_free(port + 2), within_s=30, what="a-3 exits")
         assert await supervisor.ends(signal.SIGINT) == 0
         assert "is started again" not in await supervisor.errors()
     status, said = await run("serve", "--config", path, "--processes", 2)
@@ -123,7 +123,9 @@ async def test_every_key_is_read_and_written_when_one_of_three_machines_is_kille
 
         await machines["c"].ends(signal.SIGKILL)
         await eventually(
-            lambda: all(is_free(ports["c"] + i) for i in range(4)), within_s=30, what="c is dead"
+            lambda: all(is_port_free(ports["c"] + i) for i in range(4)),
+            within_s=30,
+            what="c is dead",
         )
         for key in keys:
             found = await bucket.get(key, pr=2)

@@ -16,7 +16,7 @@ import aiohttp
 import pytest
 
 from dynamo.client.client import Client
-from tests.cluster.harness import dynamo, eventually, free_base_port, is_alive, is_free
+from tests.cluster.harness import dynamo, eventually, free_base_port, is_alive, is_port_free
 
 pytestmark = pytest.mark.cluster
 
@@ -62,7 +62,7 @@ async def test_up_stops_everything_when_it_is_told_to(
         assert await up.errors() == ""
     assert f"all stopped; the data stays in {tmp_path}\n" in up.said
     assert [pid for pid in pids if is_alive(pid)] == []
-    assert all(is_free(base_port + i) for i in (0, 1, 1000, 1001))
+    assert all(is_port_free(base_port + i) for i in (0, 1, 1000, 1001))
 
 
 async def test_a_signal_during_the_start_leaves_nothing_behind(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from dynamo.local.cluster import REDIS_PORT_OFFSET
-from tests.cluster.harness import dynamo, free_base_port, is_free
+from tests.cluster.harness import dynamo, free_base_port, is_port_free
 from tests.unit.resp.talk import connected
 
 pytestmark = pytest.mark.cluster
@@ -14,7 +14,9 @@ pytestmark = pytest.mark.cluster
 
 async def test_a_node_whose_redis_port_is_taken_starts_without_it(tmp_path):
     bases = (free_base_port(2) for _ in range(10))
-    base = next(one for one in bases if all(is_free(one + REDIS_PORT_OFFSET + i) for i in (0, 1)))
+    base = next(
+        one for one in bases if all(is_port_free(one + REDIS_PORT_OFFSET + i) for i in (0, 1))
+    )
     taken, free = base + REDIS_PORT_OFFSET, base + REDIS_PORT_OFFSET + 1
     with socket.create_server(("127.0.0.1", taken)):
         async with dynamo("up", "--nodes", 2, "--base-port", base, "--data-dir", tmp_path) as up:

@@ -10,7 +10,7 @@ import asyncio
 import tempfile
 from pathlib import Path
 
-from chaos.demo.server import running_demo
+from chaos.demo.server import start_demo
 from chaos.faults.fault import Fault
 from tests.cluster.harness import free_base_port
 from tests.console.browser import chromium
@@ -19,7 +19,7 @@ from tests.console.demo_tab import FULL_HD, SMALL, DemoTab
 
 async def main(directory, data, nodes, scene_s):
     base_port = free_base_port(nodes)
-    async with running_demo(data, nodes=nodes, base_port=base_port) as demo, chromium() as browser:
+    async with start_demo(data, nodes=nodes, base_port=base_port) as demo, chromium() as browser:
         tab = DemoTab(await browser.new_page(), demo.url)
 
         async def take(scene, after_s):

@@ -19,10 +19,10 @@ from chaos.checkers.predictions.availability import (
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.demo.page import load
-from chaos.demo.page.clients import BUCKET, keys_of
-from chaos.demo.server import running_demo
+from chaos.demo.page.clients import BUCKET, choose_keys
+from chaos.demo.server import start_demo
 from chaos.faults.fault import Fault
 from tests.cluster.harness import free_base_port
 from tests.console.demo_tab import FULL_HD, SMALL, DemoTab
@@ -36,7 +36,7 @@ SIDES = ["n1", "n2"], ["n3", "n4", "n5"]
 @pytest_asyncio.fixture(scope="module", loop_scope="session")
 async def demo(tmp_path_factory):
     data = tmp_path_factory.mktemp("demo") / "data"
-    async with running_demo(data, nodes=5, base_port=free_base_port(12)) as demo:
+    async with start_demo(data, nodes=5, base_port=free_base_port(12)) as demo:
         yield demo
 
 
@@ -158,7 +158,7 @@ async def test_consistent_and_strict_clients_are_refused_as_predicted_and_sloppy
 
     await tab.do("Heal")
     async with demo.cluster.client() as client:
-        found = await client.bucket(BUCKET).get_many(keys_of("sloppy"))
+        found = await client.bucket(BUCKET).get_many(choose_keys("sloppy"))
     assert 2 <= max(len(one.siblings) for one in found) <= 6
 
 
@@ -174,7 +174,7 @@ async def test_n_r_and_w_reach_the_nodes_and_a_new_n_needs_them_all(tab, demo):
             table = await client.placement()
         return not table["moving"] and {*map(len, table["replicas"])} == {count}
 
-    assert await until(lambda: is_resized(5), within_s=60)
+    assert await wait_until(lambda: is_resized(5), within_s=60)
     await tab.do("Resume load", "kill n2")
     await expect(tab.row("n2")).to_contain_text("down")
     await expect(tab.page.locator(".consistent b")).to_have_text(["0%"] * 3)  # whatever R and W
@@ -188,7 +188,7 @@ async def test_n_r_and_w_reach_the_nodes_and_a_new_n_needs_them_all(tab, demo):
     await tab.do("start n2")
     await n.select_option("3")
     await expect(r).to_have_value("3")
-    assert await until(lambda: is_resized(3), within_s=60)
+    assert await wait_until(lambda: is_resized(3), within_s=60)
 
 
 async def test_gossip_crosses_a_split_when_it_heals_and_the_page_meets_wcag(tab, demo):
@@ -264,7 +264,7 @@ async def test_a_read_gives_the_tour_whole_values_to_merge_and_shows_short_ones(
         await post(tab, "key", action="put", value=value, **where)
     answer = await (await post(tab, "key", action="get", **where)).json()
     assert answer["values"] == values
-    assert len(answer["said"]) < 500
+    assert len(answer["message"]) < 500
 
 
 async def test_the_policy_is_that_of_the_console(tab, demo):
@@ -300,9 +300,9 @@ async def test_the_load_ends_when_the_page_is_closed(tab, demo):
         async def is_quiet():
             return not await reads_in_a_second() and not await reads_in_a_second()
 
-        assert await until(reads_in_a_second, within_s=20)
+        assert await wait_until(reads_in_a_second, within_s=20)
         await tab.page.goto("about:blank")
-        assert await until(is_quiet, within_s=20)
+        assert await wait_until(is_quiet, within_s=20)
 
 
 async def test_wrong_requests_are_refused_with_a_reason(tab):

@@ -2,6 +2,6 @@
 
 import pytest
 
-from chaos.clusters.proxies.choice import CHOICES
+from chaos.clusters.proxies.choice import PROXY_CHOICES
 
-with_each_proxy = pytest.mark.parametrize("proxy", CHOICES, indirect=True)
+with_each_proxy = pytest.mark.parametrize("proxy", PROXY_CHOICES, indirect=True)

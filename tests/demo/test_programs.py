@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from chaos.clusters.host.packages import MODULES
+from chaos.clusters.host.packages import EXTRA_MODULES
 from chaos.faults.generator import DEFAULT_KINDS
 from chaos.testing.exec_command import draw_schedule
 from tests.cluster.harness import START_S_MAX, dynamo, eventually
@@ -54,7 +54,7 @@ def test_a_seed_decides_the_faults_and_draws_every_verb():
 
 
 def test_neither_the_class_nor_exec_and_new_need_the_extra():
-    without = f"import sys; sys.modules.update(dict.fromkeys({list(MODULES.values())}))"
+    without = f"import sys; sys.modules.update(dict.fromkeys({list(EXTRA_MODULES.values())}))"
     use = "import chaos.testing.fixtures.cluster, chaos.__main__ as m; m.chaos(['exec', '--help'])"
     assert b"DYNAMO_NODES" in subprocess.check_output([sys.executable, "-c", f"{without}; {use}"])
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 import aiohttp
 import pytest
 
-from chaos.demo.server import running_demo
+from chaos.demo.server import start_demo
 from chaos.faults.fault import Fault
 from dynamo import TEXT, DynamoError, QuorumError
 from tests.demo.proxies import with_each_proxy
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.chaos
 
 @pytest.fixture
 async def demo(tmp_path, proxy):
-    async with running_demo(tmp_path / "data") as running:
+    async with start_demo(tmp_path / "data") as running:
         yield running
     assert "Traceback" not in (tmp_path / "data" / f"{proxy}.log").read_text()
 

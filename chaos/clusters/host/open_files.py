@@ -3,7 +3,7 @@
 from pathlib import Path
 
 
-def open_files(pid: int) -> int | None:
+def count_open_files(pid: int) -> int | None:
     """The number; None if the system does not tell, or the process has ended."""
     try:
         return sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())

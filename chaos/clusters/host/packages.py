@@ -3,7 +3,7 @@
 from importlib.util import find_spec
 from typing import Final
 
-MODULES: Final = {
+EXTRA_MODULES: Final = {
     "jinja2": "jinja2",
     "matplotlib": "matplotlib",
     "numpy": "numpy",
@@ -12,11 +12,11 @@ MODULES: Final = {
 """Package, and what is imported of it."""
 
 
-def missing() -> list[str]:
+def missing_packages() -> list[str]:
     """Which of them are not installed."""
-    return [package for package, module in MODULES.items() if find_spec(module) is None]
+    return [package for package, module in EXTRA_MODULES.items() if find_spec(module) is None]
 
 
 def has_redis() -> bool:
     """Whether redis-py is installed, which the lab's Redis clients need."""
-    return "redis" not in missing()
+    return "redis" not in missing_packages()

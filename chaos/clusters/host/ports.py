@@ -73,7 +73,7 @@ def free_ports(count: int, *, avoid: Collection[int] = ()) -> tuple[int, ...]:
     Raises:
         MeshError: there are not enough.
     """
-    usable = (port for port in _link_ports() if port not in avoid and is_free(port))
+    usable = (port for port in _link_ports() if port not in avoid and is_port_free(port))
     free = sorted(islice(usable, count))
     if len(free) < count:
         raise MeshError(
@@ -92,14 +92,14 @@ def free_base_port(nodes: int) -> int:
     for base_port in random.sample(_NODE_BLOCKS, len(_NODE_BLOCKS)):
         ports = [base_port + i + offset for i in range(nodes) for offset in offsets]
         blocks = {port - port % _NODE_BLOCKS.step for port in ports}
-        if all(map(is_free, ports)) and all(map(_of_nodes.reserve, blocks)):
+        if all(map(is_port_free, ports)) and all(map(_of_nodes.reserve, blocks)):
             return base_port
     raise MeshError(
         f"no {nodes} free ports in a row from {_NODE_BLOCKS.start} to {_NODE_BLOCKS.stop}"
     )
 
 
-def is_free(port: int) -> bool:
+def is_port_free(port: int) -> bool:
     """Whether a server could listen on it now."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

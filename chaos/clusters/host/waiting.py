@@ -4,16 +4,16 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 
 
-async def until(holds: Callable[[], Awaitable[bool]], *, within_s: float) -> bool:
+async def wait_until(holds: Callable[[], Awaitable[bool]], *, within_s: float) -> bool:
     """Poll `holds` until it is true. Returns False after `within_s`."""
     try:
         async with asyncio.timeout(within_s):
             while True:
                 if await holds():
                     return True
-                await asyncio.sleep(_LOOK_S)
+                await asyncio.sleep(_POLL_S)
     except TimeoutError:
         return False

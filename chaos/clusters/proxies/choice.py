@@ -11,14 +11,19 @@ from pathlib import Path
 from typing import Final
 
 from chaos.clusters.host.modules import module_command
-from chaos.clusters.proxies.toxiproxy.api import Api
-from chaos.clusters.proxies.toxiproxy.install import Found, Say, find_or_get, serving
-from chaos.clusters.proxies.toxiproxy.installers import DOWNLOAD_S_MAX, download_route
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
+from chaos.clusters.proxies.toxiproxy.install import (
+    LinePrinter,
+    ToxiproxyLocation,
+    find_or_install,
+    open_server,
+)
+from chaos.clusters.proxies.toxiproxy.installers import DOWNLOAD_S_MAX, download_installer
 from chaos.clusters.proxies.toxiproxy.server import ProxyServer
 from chaos.errors import ServerMissing, SettingError
 
-CHOICE_VARIABLE: Final = "CHAOS_PROXY"
-CHOICES: Final = ("toxiproxy", "relay")
+PROXY_VARIABLE: Final = "CHAOS_PROXY"
+PROXY_CHOICES: Final = ("toxiproxy", "relay")
 
 QUICK_DOWNLOAD_S_MAX: Final = 5.0
 """How long a start waits for the download, if the relay may serve instead."""
@@ -29,7 +34,7 @@ _HOW_TO_GET: Final = (
 )
 
 
-def relay_server(directory: Path) -> ProxyServer:
+def make_relay_server(directory: Path) -> ProxyServer:
     """The built-in relay, which logs into `directory` once it is started."""
     return ProxyServer(
         "the built-in relay",
@@ -40,8 +45,8 @@ def relay_server(directory: Path) -> ProxyServer:
 
 @asynccontextmanager
 async def run_proxy_server(
-    directory: Path, say: Say, environment: Mapping[str, str] = os.environ
-) -> AsyncIterator[Api]:
+    directory: Path, say: LinePrinter, environment: Mapping[str, str] = os.environ
+) -> AsyncIterator[ToxiproxyClient]:
     """Run the server that `$CHAOS_PROXY` names; by default Toxiproxy if it is at hand.
 
     Raises:
@@ -49,32 +54,35 @@ async def run_proxy_server(
         ServerMissing: it names Toxiproxy, and there is none.
         MeshError: the server does not start.
     """
-    choice = environment.get(CHOICE_VARIABLE, "")
+    choice = environment.get(PROXY_VARIABLE, "")
     found = await _find_toxiproxy(choice, say, environment)
     async with AsyncExitStack() as stack:
         if found is not None:
-            api, version = await stack.enter_async_context(serving(found, directory))
+            api, version = await stack.enter_async_context(open_server(found, directory))
             say(f"the links run through Toxiproxy {version}, {found.how}")
         else:
-            api = (await stack.enter_async_context(relay_server(directory))).api
-            reason = f", as ${CHOICE_VARIABLE} asks" if choice else f"; {_HOW_TO_GET}"
+            api = (await stack.enter_async_context(make_relay_server(directory))).api
+            reason = f", as ${PROXY_VARIABLE} asks" if choice else f"; {_HOW_TO_GET}"
             say(f"the links run through the built-in relay{reason}")
         yield api
 
 
-async def _find_toxiproxy(choice: str, say: Say, environment: Mapping[str, str]) -> Found | None:
-    if choice and choice not in CHOICES:
+async def _find_toxiproxy(
+    choice: str, say: LinePrinter, environment: Mapping[str, str]
+) -> ToxiproxyLocation | None:
+    if choice and choice not in PROXY_CHOICES:
         raise SettingError(
-            f"${CHOICE_VARIABLE} is {choice!r:.40}: set it to {' or '.join(CHOICES)}, or unset it"
+            f"${PROXY_VARIABLE} is {choice!r:.40}: set it to {' or '.join(PROXY_CHOICES)},"
+            " or unset it"
         )
     if choice == "relay":
         return None
-    download = download_route(DOWNLOAD_S_MAX if choice else QUICK_DOWNLOAD_S_MAX)
+    download = download_installer(DOWNLOAD_S_MAX if choice else QUICK_DOWNLOAD_S_MAX)
     try:
-        return await find_or_get(say, environment, [download])
+        return await find_or_install(say, environment, [download])
     except ServerMissing as error:
         if choice:
             raise ServerMissing(
-                f"${CHOICE_VARIABLE} asks for Toxiproxy, and there is none: {_HOW_TO_GET}"
+                f"${PROXY_VARIABLE} asks for Toxiproxy, and there is none: {_HOW_TO_GET}"
             ) from error
         return None

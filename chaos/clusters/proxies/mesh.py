@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, Self
 
 from chaos.checkers.recordings.recording import TimeBounds
 from chaos.clusters.host.ports import HOST, free_ports
-from chaos.clusters.proxies.toxiproxy.api import Api, task_group
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, task_group
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.clusters.proxies.toxiproxy.traffic import ByteCounter, open_connections
 from chaos.errors import MeshError, SettingError
@@ -70,7 +70,7 @@ class Mesh:
 
     def __init__(
         self,
-        api: Api,
+        api: ToxiproxyClient,
         nodes: Sequence[NodePorts],
         clients: Sequence[str] = (),
         *,

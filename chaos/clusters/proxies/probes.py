@@ -17,7 +17,7 @@ from typing import Final, Self
 
 from chaos.checkers.recordings.recording import Probe
 from chaos.clusters.host.ports import HOST, free_ports
-from chaos.clusters.proxies.toxiproxy.api import Api, task_group
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, task_group
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.errors import MeshError
 from chaos.faults.links import (
@@ -43,15 +43,15 @@ from chaos.faults.links import (
 )
 from dynamo.core.ids import Address
 
-FRAME: Final = b"8 bytes."
+ECHO_FRAME: Final = b"8 bytes."
 
 ANSWER_S_MAX: Final = 0.3
 """A request without an answer after this long has none; without a fault it takes 1 ms."""
 
-PATIENT_S: Final = (3.0, 6.0)
+RETRY_TIMEOUTS_S: Final = (3.0, 6.0)
 """Timeouts of two retries. A busy machine can delay an expected event, but cannot cause a leak."""
 
-PROVE_S_MAX: Final = 45.0
+PROBES_S_MAX: Final = 45.0
 
 _OPEN_S_MAX: Final = 5.0
 """The timeout for an answer that must come, even on a busy machine."""
@@ -69,7 +69,7 @@ _SLICE_BYTES: Final = 64
 _SLICE_US: Final = 10_000
 
 
-class Answer(enum.StrEnum):
+class ProbeAnswer(enum.StrEnum):
     """The result of a request, or of an attempt to connect."""
 
     OK = "ok"
@@ -103,13 +103,13 @@ class ProbeResult:
         healed: of a request on the old connection, once the fault was over.
     """
 
-    busy: Answer
-    idle: Answer
-    connecting: Answer
-    fresh: Answer
+    busy: ProbeAnswer
+    idle: ProbeAnswer
+    connecting: ProbeAnswer
+    fresh: ProbeAnswer
     done: int
     done_later: int
-    healed: Answer
+    healed: ProbeAnswer
 
     def __str__(self) -> str:
         return (
@@ -120,7 +120,7 @@ class ProbeResult:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Primitive:
+class LinkPrimitive:
     """One way to break a link, and what must be seen then.
 
     Attributes:
@@ -135,7 +135,7 @@ class Primitive:
     expected: ProbeResult
     may_reset: bool = False
 
-    def fits(self, seen: ProbeResult) -> bool:
+    def matches(self, seen: ProbeResult) -> bool:
         """Whether the observation is the expected one.
 
         Linux ends a connection by a reset if bytes came that were not read when it was closed. A
@@ -143,10 +143,12 @@ class Primitive:
         but in one of three tries if it was held up in between.
         """
         if self.may_reset:
-            seen = replace(seen, busy=_ended(seen.busy), fresh=_ended(seen.fresh))
+            seen = replace(
+                seen, busy=_reset_as_closed(seen.busy), fresh=_reset_as_closed(seen.fresh)
+            )
         return seen == self.expected
 
-    def leaks(self, seen: ProbeResult) -> bool:
+    def shows_leak(self, seen: ProbeResult) -> bool:
         """Whether bytes passed that must not. Such a result is not retried."""
         expected = self.expected
         answers = (
@@ -162,31 +164,31 @@ class Primitive:
         )
 
 
-_THROUGH: Final = frozenset({Answer.OK, Answer.TORN})
+_THROUGH: Final = frozenset({ProbeAnswer.OK, ProbeAnswer.TORN})
 """Answers in which at least some bytes arrived."""
 
 
-def _ended(answer: Answer) -> Answer:
-    return Answer.CLOSED if answer is Answer.RESET else answer
+def _reset_as_closed(answer: ProbeAnswer) -> ProbeAnswer:
+    return ProbeAnswer.CLOSED if answer is ProbeAnswer.RESET else answer
 
 
-def _cut_off(kind: CutKind, *streams: Stream) -> LinkState:
-    ways = {
+def _cut_state(kind: CutKind, *streams: Stream) -> LinkState:
+    directions = {
         Stream.UPSTREAM: Direction(_LINK.source, _LINK.target, TrafficKind.REQUESTS),
         Stream.DOWNSTREAM: Direction(_LINK.target, _LINK.source, TrafficKind.REPLIES),
     }
-    return state(_LINK, [cut([ways[stream] for stream in streams], kind, [_LINK])])
+    return state(_LINK, [cut([directions[stream] for stream in streams], kind, [_LINK])])
 
 
-def _with(*toxics: Toxic) -> LinkState:
+def _state_with(*toxics: Toxic) -> LinkState:
     return state(_LINK, [disturb("probe", [_LINK], toxics)])
 
 
 _UP, _DOWN = Stream.UPSTREAM, Stream.DOWNSTREAM
-_OK, _SILENCE, _CLOSED = Answer.OK, Answer.SILENCE, Answer.CLOSED
+_OK, _SILENCE, _CLOSED = ProbeAnswer.OK, ProbeAnswer.SILENCE, ProbeAnswer.CLOSED
 
 
-def _silent(*, done: int, done_later: int = 0, healed: Answer) -> ProbeResult:
+def _expect_silence(*, done: int, done_later: int = 0, healed: ProbeAnswer) -> ProbeResult:
     return ProbeResult(
         busy=_SILENCE,
         idle=_SILENCE,
@@ -198,7 +200,9 @@ def _silent(*, done: int, done_later: int = 0, healed: Answer) -> ProbeResult:
     )
 
 
-def _broken(busy: Answer, fresh: Answer, *, done: int, idle: Answer = _SILENCE) -> ProbeResult:
+def _expect_break(
+    busy: ProbeAnswer, fresh: ProbeAnswer, *, done: int, idle: ProbeAnswer = _SILENCE
+) -> ProbeResult:
     return ProbeResult(
         busy=busy,
         idle=idle,
@@ -211,81 +215,81 @@ def _broken(busy: Answer, fresh: Answer, *, done: int, idle: Answer = _SILENCE) 
 
 
 PRIMITIVES: Final = (
-    Primitive(
+    LinkPrimitive(
         name="refuse",
-        broken=_cut_off(CutKind.REFUSE, _UP),
+        broken=_cut_state(CutKind.REFUSE, _UP),
         expected=ProbeResult(
             busy=_CLOSED,
             idle=_CLOSED,
-            connecting=Answer.REFUSED,
-            fresh=Answer.REFUSED,
+            connecting=ProbeAnswer.REFUSED,
+            fresh=ProbeAnswer.REFUSED,
             done=0,
             done_later=0,
             healed=_CLOSED,
         ),
     ),
-    Primitive(
+    LinkPrimitive(
         name="drop requests",
-        broken=_cut_off(CutKind.DROP, _UP),
-        expected=_silent(done=0, healed=_CLOSED),
+        broken=_cut_state(CutKind.DROP, _UP),
+        expected=_expect_silence(done=0, healed=_CLOSED),
     ),
-    Primitive(
+    LinkPrimitive(
         name="drop replies",
-        broken=_cut_off(CutKind.DROP, _DOWN),
-        expected=_silent(done=2, healed=_CLOSED),
+        broken=_cut_state(CutKind.DROP, _DOWN),
+        expected=_expect_silence(done=2, healed=_CLOSED),
     ),
-    Primitive(
+    LinkPrimitive(
         name="drop both",
-        broken=_cut_off(CutKind.DROP, _UP, _DOWN),
-        expected=_silent(done=0, healed=_CLOSED),
+        broken=_cut_state(CutKind.DROP, _UP, _DOWN),
+        expected=_expect_silence(done=0, healed=_CLOSED),
     ),
-    Primitive(
+    LinkPrimitive(
         name="stall requests",
-        broken=_cut_off(CutKind.STALL, _UP),
-        expected=_silent(done=0, done_later=2, healed=_OK),
+        broken=_cut_state(CutKind.STALL, _UP),
+        expected=_expect_silence(done=0, done_later=2, healed=_OK),
     ),
-    Primitive(
+    LinkPrimitive(
         name="stall replies",
-        broken=_cut_off(CutKind.STALL, _DOWN),
-        expected=_silent(done=2, healed=_OK),
+        broken=_cut_state(CutKind.STALL, _DOWN),
+        expected=_expect_silence(done=2, healed=_OK),
     ),
-    Primitive(
+    LinkPrimitive(
         name="stall both",
-        broken=_cut_off(CutKind.STALL, _UP, _DOWN),
-        expected=_silent(done=0, done_later=2, healed=_OK),
+        broken=_cut_state(CutKind.STALL, _UP, _DOWN),
+        expected=_expect_silence(done=0, done_later=2, healed=_OK),
     ),
-    Primitive(
+    LinkPrimitive(
         name="close after a while",
-        broken=_with(timeout(_UP, 50), timeout(_DOWN, 50)),
-        expected=_broken(_CLOSED, _CLOSED, done=0, idle=_CLOSED),
+        broken=_state_with(timeout(_UP, 50), timeout(_DOWN, 50)),
+        expected=_expect_break(_CLOSED, _CLOSED, done=0, idle=_CLOSED),
         may_reset=True,
     ),
-    Primitive(
+    LinkPrimitive(
         name="reset at requests",
-        broken=_with(reset_peer(_UP)),
-        expected=_broken(_CLOSED, Answer.RESET, done=0),
+        broken=_state_with(reset_peer(_UP)),
+        expected=_expect_break(_CLOSED, ProbeAnswer.RESET, done=0),
     ),
-    Primitive(
+    LinkPrimitive(
         name="reset at replies",
-        broken=_with(reset_peer(_DOWN)),
-        expected=_broken(_CLOSED, Answer.RESET, done=2),
+        broken=_state_with(reset_peer(_DOWN)),
+        expected=_expect_break(_CLOSED, ProbeAnswer.RESET, done=2),
     ),
-    Primitive(
+    LinkPrimitive(
         name="torn requests",
-        broken=_with(limit_data(_UP, _TORN_BYTES)),
-        expected=_broken(_CLOSED, _CLOSED, done=0),
+        broken=_state_with(limit_data(_UP, _TORN_BYTES)),
+        expected=_expect_break(_CLOSED, _CLOSED, done=0),
     ),
-    Primitive(
+    LinkPrimitive(
         name="torn replies",
-        broken=_with(limit_data(_DOWN, _TORN_BYTES)),
-        expected=_broken(Answer.TORN, Answer.TORN, done=2),
+        broken=_state_with(limit_data(_DOWN, _TORN_BYTES)),
+        expected=_expect_break(ProbeAnswer.TORN, ProbeAnswer.TORN, done=2),
     ),
 )
 """What Toxiproxy 2.12 was seen to do to connections (asyncio, Linux)."""
 
 
-class Connection:
-    """A client's connection to a scratch server; one request at a time."""
+class ProbeConnection:
+    """A client's connection to an echo server; one request at a time."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -293,19 +297,19 @@ class Connection:
         self._unanswered = 0
 
     @classmethod
-    async def to(cls, address: Address) -> Self:
+    async def open(cls, address: Address) -> Self:
         return cls(*await asyncio.open_connection(*address))
 
-    async def ask(self, timeout_s: float = ANSWER_S_MAX) -> Answer:
+    async def ask(self, timeout_s: float = ANSWER_S_MAX) -> ProbeAnswer:
         """Send a frame and wait for the answer to it, and to those before that had none."""
         self._unanswered += 1
         try:
-            self._writer.write(FRAME)
+            self._writer.write(ECHO_FRAME)
             await self._writer.drain()
         except ConnectionError:
-            return Answer.CLOSED  # it ended before: that it did so by a reset is no news
-        answer = await self.hear(len(FRAME) * self._unanswered, timeout_s)
-        if answer is Answer.OK:
+            return ProbeAnswer.CLOSED  # it ended before: that it did so by a reset is no news
+        answer = await self.receive(len(ECHO_FRAME) * self._unanswered, timeout_s)
+        if answer is ProbeAnswer.OK:
             self._unanswered = 0
         return answer
 
@@ -314,18 +318,18 @@ class Connection:
         self._writer.write(content)
         await self._writer.drain()
 
-    async def hear(self, count: int, timeout_s: float) -> Answer:
+    async def receive(self, count: int, timeout_s: float) -> ProbeAnswer:
         """Wait for so many bytes."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._reader.readexactly(count)
         except TimeoutError:
-            return Answer.SILENCE
+            return ProbeAnswer.SILENCE
         except asyncio.IncompleteReadError as error:
-            return Answer.TORN if error.partial else Answer.CLOSED
+            return ProbeAnswer.TORN if error.partial else ProbeAnswer.CLOSED
         except ConnectionError:
-            return Answer.RESET
-        return Answer.OK
+            return ProbeAnswer.RESET
+        return ProbeAnswer.OK
 
     def close(self) -> None:
         self._writer.transport.abort()
@@ -341,15 +345,15 @@ class EchoServer:
         done: whole frames that it has got.
     """
 
-    api: Api
+    api: ToxiproxyClient
     spec: ProxySpec
     done: int = 0
     _server: asyncio.Server | None = None
-    _connections: list[Connection] = field(default_factory=list)
+    _connections: list[ProbeConnection] = field(default_factory=list)
     _writers: list[asyncio.StreamWriter] = field(default_factory=list)
 
     @classmethod
-    def made(cls, api: Api, ports: tuple[int, int]) -> Self:
+    def on_ports(cls, api: ToxiproxyClient, ports: tuple[int, int]) -> Self:
         """A server and its proxy on these two ports, not started."""
         listen, upstream = (Address(HOST, port) for port in ports)
         return cls(api=api, spec=ProxySpec(f"probe-{secrets.token_hex(6)}", listen, upstream))
@@ -389,22 +393,22 @@ class EchoServer:
         try:
             while piece := await reader.read(65_536):
                 held += len(piece)
-                frames, held = divmod(held, len(FRAME))
+                frames, held = divmod(held, len(ECHO_FRAME))
                 self.done += frames
-                writer.write(FRAME * frames)
+                writer.write(ECHO_FRAME * frames)
                 await writer.drain()
         except ConnectionError:
             pass  # that is what it is for
         finally:
             writer.close()
 
-    async def connect(self) -> Connection:
+    async def connect(self) -> ProbeConnection:
         """A new connection through the proxy, closed in the end."""
-        connection = await Connection.to(self.spec.listen)
+        connection = await ProbeConnection.open(self.spec.listen)
         self._connections.append(connection)
         return connection
 
-    async def become(self, wanted: LinkState) -> None:
+    async def set_link_state(self, wanted: LinkState) -> None:
         """Bring the proxy to this state, as the mesh does.
 
         Raises:
@@ -412,14 +416,14 @@ class EchoServer:
         """
         actual = await self._state()
         while todo := steps(actual, wanted):
-            await self._trial(todo)
+            await self._apply_steps(todo)
             expected, actual = after(actual, todo), await self._state()
             if actual != expected:
                 raise MeshError(f"the server took {todo} and has {actual}")
             if steps(actual, wanted):
                 await asyncio.sleep(_FLUSH_S)
 
-    async def _trial(self, todo: Iterable[Step]) -> None:
+    async def _apply_steps(self, todo: Iterable[Step]) -> None:
         for step in todo:
             await self.api.apply(self.spec.name, step)
 
@@ -428,25 +432,27 @@ class EchoServer:
         return proxies[self.spec.name].state
 
 
-async def observe(
-    scratch: EchoServer, broken: LinkState, patience_s: float = ANSWER_S_MAX
+async def observe_fault(
+    echo: EchoServer, broken: LinkState, timeout_s: float = ANSWER_S_MAX
 ) -> ProbeResult:
-    """Apply a fault and observe it, waiting `patience_s` for each answer."""
-    busy, idle = await scratch.connect(), await scratch.connect()
+    """Apply a fault and observe it, waiting `timeout_s` for each answer."""
+    busy, idle = await echo.connect(), await echo.connect()
     for connection in (busy, idle):
-        if (answer := await connection.ask(_OPEN_S_MAX)) is not Answer.OK:
+        if (answer := await connection.ask(_OPEN_S_MAX)) is not ProbeAnswer.OK:
             raise MeshError(f"a request through an open proxy had the answer: {answer}")
-    before = scratch.done
-    await scratch.become(broken)
+    before = echo.done
+    await echo.set_link_state(broken)
     # The listener also hears what comes of waiting: a fault may take its time.
     of_busy, of_idle, (connecting, fresh) = await asyncio.gather(
-        busy.ask(patience_s), idle.hear(1, patience_s + _LISTEN_S), _fresh(scratch, patience_s)
+        busy.ask(timeout_s),
+        idle.receive(1, timeout_s + _LISTEN_S),
+        _try_new_connection(echo, timeout_s),
     )
-    during = scratch.done
-    await scratch.become(LinkState())
+    during = echo.done
+    await echo.set_link_state(LinkState())
     healed = await busy.ask(_OPEN_S_MAX)
     # The last is the one that has just been asked.
-    later = scratch.done - during - (healed is Answer.OK)
+    later = echo.done - during - (healed is ProbeAnswer.OK)
     return ProbeResult(
         busy=of_busy,
         idle=of_idle,
@@ -458,86 +464,90 @@ async def observe(
     )
 
 
-async def _fresh(scratch: EchoServer, patience_s: float) -> tuple[Answer, Answer]:
+async def _try_new_connection(
+    echo: EchoServer, timeout_s: float
+) -> tuple[ProbeAnswer, ProbeAnswer]:
     try:
-        connection = await scratch.connect()
+        connection = await echo.connect()
     except ConnectionRefusedError:
-        return Answer.REFUSED, Answer.REFUSED
-    return Answer.OK, await connection.ask(patience_s)
+        return ProbeAnswer.REFUSED, ProbeAnswer.REFUSED
+    return ProbeAnswer.OK, await connection.ask(timeout_s)
 
 
-async def _see(primitive: Primitive, scratch: EchoServer) -> Probe:
-    seen = await observe(scratch, primitive.broken)
-    for patience_s in PATIENT_S:
-        if primitive.fits(seen) or primitive.leaks(seen):
+async def _probe_primitive(primitive: LinkPrimitive, echo: EchoServer) -> Probe:
+    seen = await observe_fault(echo, primitive.broken)
+    for timeout_s in RETRY_TIMEOUTS_S:
+        if primitive.matches(seen) or primitive.shows_leak(seen):
             break
-        seen = await observe(scratch, primitive.broken, patience_s)
-    passed = primitive.fits(seen)
-    said = f"as expected: {seen}" if passed else f"expected {primitive.expected}; seen {seen}"
-    return Probe(name=primitive.name, passed=passed, description=said)
+        seen = await observe_fault(echo, primitive.broken, timeout_s)
+    passed = primitive.matches(seen)
+    message = f"as expected: {seen}" if passed else f"expected {primitive.expected}; seen {seen}"
+    return Probe(name=primitive.name, passed=passed, description=message)
 
 
-async def _see_latency(scratch: EchoServer) -> Probe:
-    took_s = await _exchange_s(scratch, _with(latency(_UP, _LATENCY_MS)), len(FRAME))
-    return _at_least("latency", took_s, _LATENCY_MS / 1000, f"{_LATENCY_MS} ms on requests")
+async def _probe_latency(echo: EchoServer) -> Probe:
+    took_s = await _exchange_s(echo, _state_with(latency(_UP, _LATENCY_MS)), len(ECHO_FRAME))
+    return _check_duration("latency", took_s, _LATENCY_MS / 1000, f"{_LATENCY_MS} ms on requests")
 
 
-async def _see_bandwidth(scratch: EchoServer) -> Probe:
-    took_s = await _exchange_s(scratch, _with(bandwidth(_UP, _KB_PER_S)), _BIG_BYTES)
+async def _probe_bandwidth(echo: EchoServer) -> Probe:
+    took_s = await _exchange_s(echo, _state_with(bandwidth(_UP, _KB_PER_S)), _BIG_BYTES)
     least_s = _BIG_BYTES / (_KB_PER_S * 1000)
     # The last piece goes out before its time is up.
-    told = f"{_BIG_BYTES} bytes at {_KB_PER_S} kB/s"
-    return _at_least("bandwidth", took_s, least_s * 0.8, told)
+    description = f"{_BIG_BYTES} bytes at {_KB_PER_S} kB/s"
+    return _check_duration("bandwidth", took_s, least_s * 0.8, description)
 
 
-def _at_least(name: str, took_s: float, least_s: float, told: str) -> Probe:
+def _check_duration(name: str, took_s: float, least_s: float, description: str) -> Probe:
     return Probe(
         name=name,
         passed=took_s >= least_s,
-        description=f"{told}: took {took_s * 1000:.0f} ms, expected at least {least_s * 1000:.0f}"
-        " ms",
+        description=f"{description}: took {took_s * 1000:.0f} ms,"
+        f" expected at least {least_s * 1000:.0f} ms",
     )
 
 
-async def _see_slices(scratch: EchoServer) -> Probe:
+async def _probe_slices(echo: EchoServer) -> Probe:
     sliced = slicer(_UP, _SLICE_BYTES, delay_us=_SLICE_US)
     count = _BIG_BYTES // 20
-    took_s = await _exchange_s(scratch, _with(sliced), count)
+    took_s = await _exchange_s(echo, _state_with(sliced), count)
     # Slices may be joined again on their way, so only the pauses between them can be seen.
     least_s = (count // _SLICE_BYTES - 1) * _SLICE_US / 1_000_000
-    told = f"{count} bytes in slices of {_SLICE_BYTES}"
-    return _at_least("slices", took_s, least_s, told)
+    description = f"{count} bytes in slices of {_SLICE_BYTES}"
+    return _check_duration("slices", took_s, least_s, description)
 
 
-async def _exchange_s(scratch: EchoServer, broken: LinkState, count: int) -> float:
+async def _exchange_s(echo: EchoServer, broken: LinkState, count: int) -> float:
     """How long it takes until so many bytes have come back; at the end the link is open."""
-    connection = await scratch.connect()
-    await scratch.become(broken)
+    connection = await echo.connect()
+    await echo.set_link_state(broken)
     clock_s = asyncio.get_running_loop().time
     began_s = clock_s()
-    await connection.send(FRAME * (count // len(FRAME)))
-    answer = await connection.hear(count // len(FRAME) * len(FRAME), PROVE_S_MAX)
+    await connection.send(ECHO_FRAME * (count // len(ECHO_FRAME)))
+    answer = await connection.receive(count // len(ECHO_FRAME) * len(ECHO_FRAME), PROBES_S_MAX)
     took_s = clock_s() - began_s
-    if answer is not Answer.OK:
+    if answer is not ProbeAnswer.OK:
         raise MeshError(f"a slowed exchange had the answer: {answer}")
-    await scratch.become(LinkState())
+    await echo.set_link_state(LinkState())
     return took_s
 
 
-See = Callable[[EchoServer], Coroutine[None, None, Probe]]
+_ProbeFunction = Callable[[EchoServer], Coroutine[None, None, Probe]]
 
-_ALL: Final[Mapping[str, See]] = {
-    **{primitive.name: partial(_see, primitive) for primitive in PRIMITIVES},
-    "latency": _see_latency,
-    "bandwidth": _see_bandwidth,
-    "slices": _see_slices,
+_PROBES: Final[Mapping[str, _ProbeFunction]] = {
+    **{primitive.name: partial(_probe_primitive, primitive) for primitive in PRIMITIVES},
+    "latency": _probe_latency,
+    "bandwidth": _probe_bandwidth,
+    "slices": _probe_slices,
 }
 
-NAMES: Final = tuple(_ALL)
+PROBE_NAMES: Final = tuple(_PROBES)
 """All primitives that can be tried."""
 
 
-async def prove(api: Api, names: Collection[str] = NAMES) -> tuple[Probe, ...]:
+async def run_probes(
+    api: ToxiproxyClient, names: Collection[str] = PROBE_NAMES
+) -> tuple[Probe, ...]:
     """Try primitives, all at once, in about a second.
 
     Args:
@@ -549,27 +559,27 @@ async def prove(api: Api, names: Collection[str] = NAMES) -> tuple[Probe, ...]:
     """
     for _ in range(_PORT_TRIES - 1):
         with suppress(_PortTaken):
-            return await _proved(api, names)
-    return await _proved(api, names)
+            return await _run_probes_once(api, names)
+    return await _run_probes_once(api, names)
 
 
 class _PortTaken(MeshError):
     """Another process took a port after it was found free."""
 
 
-async def _proved(api: Api, names: Collection[str]) -> tuple[Probe, ...]:
+async def _run_probes_once(api: ToxiproxyClient, names: Collection[str]) -> tuple[Probe, ...]:
     ports = free_ports(2 * len(names))
     pairs = zip(ports[::2], ports[1::2], strict=True)
     try:
-        async with asyncio.timeout(PROVE_S_MAX), AsyncExitStack() as stack:
-            scratches = [await stack.enter_async_context(EchoServer.made(api, p)) for p in pairs]
+        async with asyncio.timeout(PROBES_S_MAX), AsyncExitStack() as stack:
+            echoes = [await stack.enter_async_context(EchoServer.on_ports(api, p)) for p in pairs]
             async with task_group() as group:
                 tasks = [
-                    group.create_task(_ALL[name](scratch))
-                    for name, scratch in zip(names, scratches, strict=True)
+                    group.create_task(_PROBES[name](echo))
+                    for name, echo in zip(names, echoes, strict=True)
                 ]
     except (TimeoutError, OSError, MeshError) as error:
-        said = f"the links could not be tried: {str(error) or 'timed out'}"
-        taken = "address already in use" in said.lower()
-        raise (_PortTaken if taken else MeshError)(said) from error
+        message = f"the links could not be tried: {str(error) or 'timed out'}"
+        taken = "address already in use" in message.lower()
+        raise (_PortTaken if taken else MeshError)(message) from error
     return tuple(task.result() for task in tasks)

@@ -13,7 +13,7 @@ from chaos.clusters.host.ports import HOST
 from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.choice import run_proxy_server
 from chaos.clusters.proxies.mesh import Mesh, NodePorts, Route
-from chaos.clusters.proxies.toxiproxy.install import Say
+from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.clusters.real.cluster import RealCluster
 from chaos.clusters.real.disks import NODE_COMMAND
 from chaos.clusters.real.forked import forked_nodes
@@ -71,7 +71,13 @@ class ProxiedCluster(NamedTuple):
 
 @asynccontextmanager
 async def start_proxied_cluster(
-    data_dir: Path, *, nodes: int | None, base_port: int, fresh: bool, for_tests: bool, say: Say
+    data_dir: Path,
+    *,
+    nodes: int | None,
+    base_port: int,
+    fresh: bool,
+    for_tests: bool,
+    say: LinePrinter,
 ) -> AsyncIterator[ProxiedCluster]:
     """Run the nodes until the block ends.
 

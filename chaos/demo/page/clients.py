@@ -15,7 +15,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.clusters.real.conflicts import LOAD_BUCKET
 from chaos.demo.consistent_type import CONSISTENT_TYPE
-from chaos.demo.page.key import text_of
+from chaos.demo.page.key import shorten_value
 from chaos.demo.page.score import KeyHistory
 from dynamo.client.buckets import BucketClient
 from dynamo.client.errors import ConditionFailed
@@ -25,27 +25,27 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.errors import DynamoError
 
 BUCKET: Final = LOAD_BUCKET
-KEYS: Final = 64
+KEYS_PER_KIND: Final = 64
 
 BUCKET_TYPES: Final = {"consistent": CONSISTENT_TYPE, "strict": "default", "sloppy": "default"}
 """The kinds of client, and the bucket type of each."""
 
 
-def keys_of(kind: str) -> list[str]:
+def choose_keys(kind: str) -> list[str]:
     """The keys of one kind of client, one in each partition of the demo's ring.
 
     So one side of a split can serve the same fraction of these keys as of all keys.
     """
-    ring, keys = Ring(KEYS), dict[int, str]()
+    ring, keys = Ring(KEYS_PER_KIND), dict[int, str]()
     names = (f"{kind}-{index}" for index in itertools.count())
-    while len(keys) < KEYS:
+    while len(keys) < KEYS_PER_KIND:
         name = next(names)
         encoded = encode_key(Key(BUCKET_TYPES[kind].encode(), BUCKET.encode(), name.encode()))
         keys.setdefault(ring.partition_of(encoded), name)
     return list(keys.values())
 
 
-class Clients:
+class LoadClients:
     """The clients of one kind, one on each side of a network split.
 
     Each write replaces the values that its client last saw, so a key has about one sibling per
@@ -53,7 +53,9 @@ class Clients:
     """
 
     def __init__(self, kind: str) -> None:
-        self._turns = defaultdict[int, Iterator[tuple[str, str]]](lambda: _turns(keys_of(kind)))
+        self._requests = defaultdict[int, Iterator[tuple[str, str]]](
+            lambda: _draw_requests(choose_keys(kind))
+        )
         self._histories = defaultdict[str, KeyHistory](KeyHistory)
         self._last_answers: dict[tuple[int, str], tuple[int, Context | None]] = {}
         self._must_read: set[tuple[int, str]] = set()
@@ -66,7 +68,7 @@ class Clients:
 
     def next_request(self, side: int) -> tuple[str, str]:
         """The key and the action of a client's next request."""
-        key, action = next(self._turns[side])
+        key, action = next(self._requests[side])
         return key, READ if (side, key) in self._must_read else action
 
     async def read(self, bucket: BucketClient, mode: ConsistencyMode, side: int, key: str) -> bool:
@@ -126,15 +128,15 @@ class Clients:
 
     def _finish(self, operation: Operation, side: int, found: Found) -> Operation:
         self._last_answers[side, operation.key] = operation.index, found.context
-        texts = tuple(text_of(value.body) for value in found.values)
+        texts = tuple(shorten_value(value.body) for value in found.values)
         return replace(operation, outcome=Outcome.OK, returned_s=time.monotonic(), shown=texts)
 
 
-def _turns(keys: Sequence[str]) -> Iterator[tuple[str, str]]:
+def _draw_requests(keys: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Endless (key, action) pairs. Each pass reads and writes every key once, in random order.
 
     So the measured percentages settle sooner than with independent draws.
     """
-    turns, rng = list(itertools.product(keys, (READ, WRITE))), Random()
+    requests, rng = list(itertools.product(keys, (READ, WRITE))), Random()
     while True:
-        yield from rng.sample(turns, len(turns))
+        yield from rng.sample(requests, len(requests))

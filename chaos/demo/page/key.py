@@ -14,8 +14,8 @@ from dynamo.client.options import KeyOptions
 from dynamo.client.values import Context
 from dynamo.errors import DynamoError
 
-SHOWN_CHARACTERS_MAX: Final = 60
-SHOWN_SIBLINGS_MAX: Final = 6
+VALUE_CHARACTERS_MAX: Final = 60
+DISPLAYED_SIBLINGS_MAX: Final = 6
 _TEXT: Final = "text/plain; charset=utf-8"
 _TIMEOUT_S: Final = 5.0
 
@@ -63,37 +63,37 @@ class KeyRequest(KeyName, frozen=True, kw_only=True):
         return shlex.join(["dynamo", self.action, *words])
 
 
-class Answer(Struct, frozen=True):
+class CommandResult(Struct, frozen=True):
     """A shell command and a one-line result. A read also has its full values and its context."""
 
     command: str
-    said: str
+    message: str
     failed: bool = False
     condition_failed: bool = False
     values: Sequence[str] = ()
     context: str | None = None
 
 
-def text_of(body: bytes) -> str:
-    """A value as text for display, cut to `SHOWN_CHARACTERS_MAX` characters."""
-    text = body[: 4 * SHOWN_CHARACTERS_MAX + 1].decode(errors="replace")
-    return text if len(text) <= SHOWN_CHARACTERS_MAX else f"{text[:SHOWN_CHARACTERS_MAX]}…"
+def shorten_value(body: bytes) -> str:
+    """A value as text for display, cut to `VALUE_CHARACTERS_MAX` characters."""
+    text = body[: 4 * VALUE_CHARACTERS_MAX + 1].decode(errors="replace")
+    return text if len(text) <= VALUE_CHARACTERS_MAX else f"{text[:VALUE_CHARACTERS_MAX]}…"
 
 
-async def send(client: Client, asked: KeyRequest) -> Answer:
-    """Send the request. An error is returned as a failed `Answer`, since the page displays it."""
+async def send_key_request(client: Client, asked: KeyRequest) -> CommandResult:
+    """Send the request. An error is returned as a failed result, since the page displays it."""
     try:
         return await _send(client, asked)
     except ConditionFailed:
         cause = "has a value" if asked.if_absent else "is not as the last Get has shown it"
         message = f"Refused: the key {cause}."
-        return Answer(asked.command, message, failed=True, condition_failed=True)
+        return CommandResult(asked.command, message, failed=True, condition_failed=True)
     except DynamoError as error:
         outcome = "Refused" if error.definite else "Failed, but may still take effect"
-        return Answer(asked.command, f"{outcome}: {error}", failed=True)
+        return CommandResult(asked.command, f"{outcome}: {error}", failed=True)
 
 
-async def _send(client: Client, asked: KeyRequest) -> Answer:
+async def _send(client: Client, asked: KeyRequest) -> CommandResult:
     bucket, key, w = asked.open_bucket(client), asked.key, asked.w
     how = KeyOptions(sloppy_quorum=False if asked.strict else None, timeout_s=_TIMEOUT_S)
     context = Context.parse(asked.context) if asked.context else None
@@ -110,20 +110,20 @@ async def _send(client: Client, asked: KeyRequest) -> Answer:
             **how,
         )
         where = "" if stored.reached_primary else " (Only stand-ins have it.)"
-        return Answer(asked.command, f"Stored.{where}")
+        return CommandResult(asked.command, f"Stored.{where}")
     if asked.action == "delete":
         existed = await bucket.delete(key, context=context, w=w, dw=w, **how)
-        return Answer(asked.command, "Deleted." if existed else "Not found.")
+        return CommandResult(asked.command, "Deleted." if existed else "Not found.")
     found = await bucket.get(key, **how)
-    shown = sorted(
-        "(deleted)" if one.deleted else text_of(one.body)
-        for one in found.siblings[:SHOWN_SIBLINGS_MAX]
+    texts = sorted(
+        "(deleted)" if one.deleted else shorten_value(one.body)
+        for one in found.siblings[:DISPLAYED_SIBLINGS_MAX]
     )
-    said = " | ".join(shown) if found else "Not found."
+    message = " | ".join(texts) if found else "Not found."
     if len(found.siblings) > 1:
-        said = f"{len(found.siblings)} siblings: {said}"
+        message = f"{len(found.siblings)} siblings: {message}"
     if not found.reached_primary:
-        said += " (Only stand-ins answered.)"
+        message += " (Only stand-ins answered.)"
     values = sorted(value.body.decode(errors="replace") for value in found.values)
     token = None if found.context is None else str(found.context)
-    return Answer(asked.command, said, values=values, context=token)
+    return CommandResult(asked.command, message, values=values, context=token)

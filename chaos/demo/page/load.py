@@ -17,9 +17,9 @@ from chaos.checkers.predictions.availability import READ, can_be_answered
 from chaos.checkers.recordings.modes import ConsistencyMode, N
 from chaos.checkers.recordings.recording import Placement
 from chaos.clusters.control import ClusterControl
-from chaos.demo.page.clients import BUCKET, BUCKET_TYPES, Clients, keys_of
-from chaos.demo.page.score import Result, Score
-from chaos.demo.page.watch import Watch
+from chaos.demo.page.clients import BUCKET, BUCKET_TYPES, LoadClients, choose_keys
+from chaos.demo.page.score import RequestCounts, Scoreboard
+from chaos.demo.page.watch import NodePoller
 from chaos.errors import SettingError
 from dynamo.client.buckets import BucketClient
 from dynamo.client.reports import parse_report
@@ -45,19 +45,19 @@ class LoadChange(Struct, frozen=True, forbid_unknown_fields=True):
     paused: bool | None = None
 
 
-class Load:
+class LoadGenerator:
     """Generates the page's background load: `REQUESTS_PER_S`, divided among all its clients.
 
     Attributes:
         why_no_consistent: why the consistent clients cannot run; "" if they can.
     """
 
-    def __init__(self, cluster: ClusterControl, watch: Watch) -> None:
+    def __init__(self, cluster: ClusterControl, poller: NodePoller) -> None:
         self.why_no_consistent = ""
         self._cluster = cluster
-        self._watch = watch
-        self._clients = {kind: Clients(kind) for kind in BUCKET_TYPES}
-        self._scores = {kind: Score() for kind in BUCKET_TYPES}
+        self._poller = poller
+        self._clients = {kind: LoadClients(kind) for kind in BUCKET_TYPES}
+        self._scores = {kind: Scoreboard() for kind in BUCKET_TYPES}
         self._n, self._r, self._w = N, 2, 2
         self._is_paused = False
         self._wanted = asyncio.Event()
@@ -71,41 +71,41 @@ class Load:
         return [kind for kind in BUCKET_TYPES if kind != "consistent" or not self.why_no_consistent]
 
     def _open_bucket(self, node: str, kind: str) -> BucketClient:
-        return self._watch.client(node).bucket(BUCKET, bucket_type=BUCKET_TYPES[kind])
+        return self._poller.client(node).bucket(BUCKET, bucket_type=BUCKET_TYPES[kind])
 
     def keep_running(self) -> None:
         """Keep the load running for another `LINGER_S`. Called whenever a browser polls."""
         self._run_until_s = time.monotonic() + LINGER_S
         self._wanted.set()
 
-    async def change(self, asked: LoadChange) -> None:
+    async def change_settings(self, asked: LoadChange) -> None:
         """Change N, R or W, or pause the load. Raises `SettingError` if that is impossible now."""
-        situation, n = self._cluster.show(), asked.n or self._n
+        cluster_state, n = self._cluster.show(), asked.n or self._n
         if max(asked.r or 1, asked.w or 1) > n:
             raise SettingError(f"R and W can be at most N, which is {n}")
         if n != self._n:
-            if n > len(situation.nodes):
+            if n > len(cluster_state.nodes):
                 raise SettingError(f"N={n} needs {n} nodes: add a node first")
-            if situation.cuts or len(situation.serving) < len(situation.nodes):
+            if cluster_state.cuts or len(cluster_state.serving) < len(cluster_state.nodes):
                 raise SettingError(
                     "A new N moves replicas, which needs all nodes and links: heal and start first."
                     " R and W can change at any time."
                 )
             for kind in {"consistent", "strict"} & {*self._kinds}:  # the sloppy share that bucket
-                bucket = self._open_bucket(situation.serving[0], kind)
+                bucket = self._open_bucket(cluster_state.serving[0], kind)
                 await bucket.set_properties({"n_val": n})
         self._set_n_r_w(n, asked.r or self._r, asked.w or self._w)
         if asked.paused is not None:
             self._is_paused = asked.paused
 
-    def shown(self) -> dict[str, object]:
+    def report(self) -> dict[str, object]:
         """What the page displays: the load's settings, and the results on each side of a split."""
         self._restart_if_changed()
         now_s = time.monotonic()
         sides = [
             {"nodes": side}
             | {
-                kind: {"total": score.total(side), "seconds": score.seconds(side, now_s)}
+                kind: {"total": score.total(side), "seconds": score.counts_by_second(side, now_s)}
                 for kind, score in self._scores.items()
             }
             for side in self._cluster.show().sides
@@ -120,7 +120,7 @@ class Load:
         """
         slots = asyncio.Semaphore(_IN_FLIGHT_MAX)
         async with asyncio.TaskGroup() as requests:
-            for turn in itertools.count():
+            for number in itertools.count():
                 await asyncio.sleep(len(self._kinds) / REQUESTS_PER_S)
                 while self._is_paused or time.monotonic() > self._run_until_s:
                     self._wanted.clear()
@@ -130,7 +130,7 @@ class Load:
                 self._restart_if_changed()
                 for kind in self._kinds:
                     await slots.acquire()
-                    request = requests.create_task(self._request(kind, turn))
+                    request = requests.create_task(self._request(kind, number))
                     request.add_done_callback(lambda _: slots.release())
 
     def _set_n_r_w(self, n: int, r: int, w: int) -> None:
@@ -141,7 +141,7 @@ class Load:
                 clients.forget_writes()
 
     async def _locate_keys(self) -> None:
-        table, answering = self._watch.table, list(self._watch.reports)
+        table, answering = self._poller.table, list(self._poller.reports)
         if table is None or not answering:
             return
         if (version := (table.epoch, self._kinds)) == self._placements_version:
@@ -149,7 +149,7 @@ class Load:
         node, placements = table.node if table.node in answering else answering[0], {}
         for kind in self._kinds:
             bucket = self._open_bucket(node, kind)
-            for key in keys_of(kind):
+            for key in choose_keys(kind):
                 place = parse_report(await bucket.locate(key), Place)
                 placements[key] = Placement(
                     bucket=BUCKET,
@@ -165,14 +165,14 @@ class Load:
         if conditions != self._scored_conditions:
             for score in self._scores.values():
                 score.restart(time.monotonic())
-            self._scored_conditions = conditions if self._watch.are_faults_detected() else None
+            self._scored_conditions = conditions if self._poller.are_faults_detected() else None
 
-    async def _request(self, kind: str, turn: int) -> None:
-        situation, clients, sent_s = self._cluster.show(), self._clients[kind], time.monotonic()
-        if not (sides := situation.sides):
+    async def _request(self, kind: str, number: int) -> None:
+        cluster_state, clients, sent_s = self._cluster.show(), self._clients[kind], time.monotonic()
+        if not (sides := cluster_state.sides):
             return
-        side_turn, side = divmod(turn, len(sides))
-        node = sides[side][side_turn % len(sides[side])]
+        side_number, side = divmod(number, len(sides))
+        node = sides[side][side_number % len(sides[side])]
         key, action = clients.next_request(side)
         if key not in self._placements:
             return
@@ -182,10 +182,10 @@ class Load:
         mode = ConsistencyMode(
             n=self._n, r=r, w=w, sloppy=kind == "sloppy", linearizable=kind == "consistent"
         )
-        is_predictable = not (situation.unsteady or situation.bad_disks)
+        is_predictable = not (cluster_state.unsteady or cluster_state.bad_disks)
         placement = self._placements[key]
         predicted = is_predictable and not can_be_answered(
-            placement, mode, action, node, situation.reaches
+            placement, mode, action, node, cluster_state.reaches
         )
         refused = stale = False
         try:
@@ -195,7 +195,7 @@ class Load:
                 await clients.write(bucket, mode, side, key)
         except DynamoError:
             refused = True
-        result = Result(
+        result = RequestCounts(
             refused,
             predicted,
             reads=action == READ and not refused,

@@ -16,9 +16,9 @@ from msgspec.structs import replace
 
 from chaos.clusters.control import ClusterControl
 from chaos.demo.consistent_type import activate_consistent_type
-from chaos.demo.page.key import Answer, KeyName, KeyRequest, send
-from chaos.demo.page.load import Load, LoadChange
-from chaos.demo.page.watch import Watch
+from chaos.demo.page.key import CommandResult, KeyName, KeyRequest, send_key_request
+from chaos.demo.page.load import LoadChange, LoadGenerator
+from chaos.demo.page.watch import NodePoller
 
 _STATIC: Final = files("chaos.demo.page") / "static"
 _CONSOLE: Final = files("dynamo") / "http" / "console"
@@ -40,11 +40,11 @@ _GOSSIP_DEMO_BUCKET: Final = "demo-news"
 def add_page(app: web.Application, cluster: ClusterControl, why_no_consistent: str) -> None:
     """Serve the page at `/`. Errors are left to the application's middleware."""
     page = _Page(cluster, why_no_consistent)
-    app.cleanup_ctx.append(page.running)
+    app.cleanup_ctx.append(page.run_load)
     app.add_routes(
         [
             web.get("/", _index),
-            web.get("/page/state", page.state),
+            web.get("/page/state", page.get_state),
             web.post("/page/watch", page.watch_key),
             web.post("/page/key", page.send_request),
             web.post("/page/news", page.start_gossip_demo),
@@ -63,79 +63,83 @@ class _Page:
 
     def __init__(self, cluster: ClusterControl, why_no_consistent: str) -> None:
         self._cluster = cluster
-        self._watch = Watch(cluster)
-        self._load = Load(cluster, self._watch)
+        self._poller = NodePoller(cluster)
+        self._load = LoadGenerator(cluster, self._poller)
         self._load.why_no_consistent = why_no_consistent
-        self._last: Answer | None = None
+        self._last: CommandResult | None = None
         self._last_command: tuple[str, str] | None = None
 
-    async def running(self, app: web.Application) -> AsyncIterator[None]:
+    async def run_load(self, app: web.Application) -> AsyncIterator[None]:
         load = asyncio.create_task(self._load.run())
         yield
         load.cancel()
         with suppress(asyncio.CancelledError):
             await load
-        await self._watch.close()
+        await self._poller.close()
 
-    async def state(self, request: web.Request) -> web.Response:
-        watch = self._watch
+    async def get_state(self, request: web.Request) -> web.Response:
+        poller = self._poller
         self._load.keep_running()
-        await watch.refresh()
+        await poller.refresh()
         self._note_last_command()
-        situation, reports = self._cluster.show(), watch.reports
+        cluster_state, reports = self._cluster.show(), poller.reports
         if self._load.why_no_consistent and reports:  # the user may have upgraded the cluster
             node = self._cluster.nodes[min(reports)]
             self._load.why_no_consistent = await activate_consistent_type(node)
-        all_serving = {name: replace(one, state="serving") for name, one in situation.nodes.items()}
+        all_serving = {
+            name: replace(one, state="serving") for name, one in cluster_state.nodes.items()
+        }
         return _json(
             {
                 "nodes": {
                     name: {
                         "state": node.state,
                         "report": reports.get(name),
-                        "has_bad_disk": name in situation.bad_disks,
+                        "has_bad_disk": name in cluster_state.bad_disks,
                     }
-                    for name, node in situation.nodes.items()
+                    for name, node in cluster_state.nodes.items()
                 },
-                "groups": replace(situation, nodes=all_serving).sides,
-                "cuts": situation.cuts,
-                "delays": situation.delays,
-                "other_faults": situation.others,
-                "owners": [nodes[0] for nodes in watch.table.replicas] if watch.table else [],
-                "key": watch.key,
-                "place": watch.place,
-                "load": self._load.shown(),
+                "groups": replace(cluster_state, nodes=all_serving).sides,
+                "cuts": cluster_state.cuts,
+                "delays": cluster_state.delays,
+                "other_faults": cluster_state.others,
+                "owners": [nodes[0] for nodes in poller.table.replicas] if poller.table else [],
+                "key": poller.key,
+                "place": poller.place,
+                "load": self._load.report(),
                 "last": self._last,
             }
         )
 
     async def watch_key(self, request: web.Request) -> web.Response:
-        await self._watch.choose(msgspec.json.decode(await request.read(), type=KeyName))
+        await self._poller.watch_key(msgspec.json.decode(await request.read(), type=KeyName))
         return _json({})
 
     async def send_request(self, request: web.Request) -> web.Response:
         asked = msgspec.json.decode(await request.read(), type=KeyRequest)
-        return self._answered(await send(self._watch.client(asked.node), asked))
+        return self._reply_with(await send_key_request(self._poller.client(asked.node), asked))
 
     async def start_gossip_demo(self, request: web.Request) -> web.Response:
         """Change a bucket property that has no effect, so that the page can show gossip at work."""
         node = msgspec.json.decode(await request.read(), type=_GossipDemoRequest).node
         news = time.time_ns() // 10**6 % 10**6
-        bucket = self._watch.client(node).bucket(_GOSSIP_DEMO_BUCKET)
+        bucket = self._poller.client(node).bucket(_GOSSIP_DEMO_BUCKET)
         await bucket.set_properties({"news": news}, allow_unknown=True)
         command = f"dynamo bucket update {_GOSSIP_DEMO_BUCKET} '{{\"news\":{news}}}' --node {node}"
-        return self._answered(Answer(command, f"{node} has made a change, which gossip spreads."))
+        return self._reply_with(
+            CommandResult(command, f"{node} has made a change, which gossip spreads.")
+        )
 
     async def change_load(self, request: web.Request) -> web.Response:
-        await self._load.change(msgspec.json.decode(await request.read(), type=LoadChange))
+        await self._load.change_settings(msgspec.json.decode(await request.read(), type=LoadChange))
         return _json({})
 
     def _note_last_command(self) -> None:
         history = self._cluster.history
         if history and history[-1] is not self._last_command:
-            self._last_command, self._last = history[-1], Answer(*history[-1])
+            self._last_command, self._last = history[-1], CommandResult(*history[-1])
 
-    def _answered(self, answer: Answer) -> web.Response:
+    def _reply_with(self, answer: CommandResult) -> web.Response:
         # Note any new `dynamo demo` command first, or the next poll would show it in place of this
         # newer answer.
         self._note_last_command()

@@ -43,8 +43,8 @@ class KeyHistory:
         )
 
 
-class Result(NamedTuple):
-    """The outcome of one request. `Score` adds up each field over many requests.
+class RequestCounts(NamedTuple):
+    """The outcome of one request. `Scoreboard` adds up each field over many requests.
 
     Attributes:
         refused: the request got an error, or no answer in time.
@@ -61,7 +61,7 @@ class Result(NamedTuple):
     requests: int = 1
 
 
-class Score:
+class Scoreboard:
     """Counts the results of one kind of client.
 
     The counts are kept per node, because the sides of a network split change over time.
@@ -77,7 +77,7 @@ class Score:
         self._totals.clear()
         self._since_s = now_s
 
-    def add(self, node: str, sent_s: float, result: Result) -> None:
+    def add(self, node: str, sent_s: float, result: RequestCounts) -> None:
         counts = {name: int(count) for name, count in result._asdict().items()}
         self._seconds.setdefault(int(sent_s), defaultdict(Counter))[node].update(counts)
         if len(self._seconds) > PLOT_WINDOW_S + 1:
@@ -89,7 +89,7 @@ class Score:
         """The summed results of the requests to the nodes in `side` since the last `restart`."""
         return _sum(self._totals, side)
 
-    def seconds(self, side: Iterable[str], now_s: float) -> list[Counter[str]]:
+    def counts_by_second(self, side: Iterable[str], now_s: float) -> list[Counter[str]]:
         """The summed results at these nodes for each second of `PLOT_WINDOW_S`, in order."""
         plotted = range(int(now_s) - PLOT_WINDOW_S, int(now_s))
         return [_sum(self._seconds.get(second, {}), side) for second in plotted]

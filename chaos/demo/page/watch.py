@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct
 
 from chaos.clusters.control import ClusterControl
-from chaos.demo.page.key import SHOWN_SIBLINGS_MAX, KeyName, text_of
+from chaos.demo.page.key import DISPLAYED_SIBLINGS_MAX, KeyName, shorten_value
 from chaos.errors import SettingError
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
@@ -27,14 +27,14 @@ _ANSWER_S_MAX: Final = 3.0
 _WAIT_S_MAX: Final = 0.3  # how long a refresh waits; the next refresh shows later answers
 
 
-class ShownValue(Struct, frozen=True):
+class SiblingView(Struct, frozen=True):
     """One sibling as the page displays it. `text` is None for a tombstone or an expired value."""
 
     text: str | None
     dot: NamedDot | None
 
 
-class ShownCopy(Struct, frozen=True):
+class ReplicaView(Struct, frozen=True):
     """A node's replica of the watched key, or the hint that it holds for the node `hint_for`.
 
     `more` is the number of siblings that are left out of `values`.
@@ -42,19 +42,19 @@ class ShownCopy(Struct, frozen=True):
 
     hint_for: str | None
     clock: Sequence[NamedDot]
-    values: Sequence[ShownValue]
+    values: Sequence[SiblingView]
     more: int
 
 
-class Report(Struct, frozen=True):
+class NodeReport(Struct, frozen=True):
     """One node's answers to a poll. `hints` counts its hints for all keys, by target node."""
 
-    copies: Sequence[ShownCopy]
+    copies: Sequence[ReplicaView]
     hints: Mapping[str, int]
     gossip: Gossip
 
 
-class Watch:
+class NodePoller:
     """Polls the nodes for the page, and keeps their latest answers.
 
     Attributes:
@@ -69,7 +69,7 @@ class Watch:
         self.table: RoutingTable | None = None
         self._cluster = cluster
         self._polls_in_flight: dict[str, asyncio.Task[None]] = {}
-        self._reports: dict[str, tuple[float, Report]] = {}
+        self._reports: dict[str, tuple[float, NodeReport]] = {}
 
     async def close(self) -> None:
         await asyncio.gather(*self._cancel(), return_exceptions=True)
@@ -81,7 +81,7 @@ class Watch:
         return self._cluster.observer.client(node)
 
     @property
-    def reports(self) -> dict[str, Report]:
+    def reports(self) -> dict[str, NodeReport]:
         """The latest report of each serving node that has answered within `_ANSWER_S_MAX`."""
         serving, fresh_from_s = self._cluster.show().serving, time.monotonic() - _ANSWER_S_MAX
         return {
@@ -92,14 +92,14 @@ class Watch:
 
     def are_faults_detected(self) -> bool:
         """Whether the failure detector of every serving node agrees with the active faults."""
-        situation, reports = self._cluster.show(), self.reports
-        return len(reports) == len(situation.serving) and all(
-            situation.expects_up(node, belief.node) in (None, belief.opinion == "up")
+        cluster_state, reports = self._cluster.show(), self.reports
+        return len(reports) == len(cluster_state.serving) and all(
+            cluster_state.expects_up(node, peer.node) in (None, peer.opinion == "up")
             for node, report in reports.items()
-            for belief in report.gossip.members
+            for peer in report.gossip.members
         )
 
-    async def choose(self, key: KeyName) -> None:
+    async def watch_key(self, key: KeyName) -> None:
         """Watch another key. Raises `DynamoError` if no node can locate the key."""
         if key != self.key:
             async with self._cluster.client(*self.reports) as client:
@@ -137,17 +137,19 @@ class Watch:
             held = parse_report(await bucket.local(self.key.key), Held)
             copies: list[Held | HeldHint] = [held, *held.hints]
             counts = await self._cluster.observer.hints(node)
-            report = Report([_shown(copy) for copy in copies if copy.held], counts, gossip)
+            report = NodeReport(
+                [_make_replica_view(copy) for copy in copies if copy.held], counts, gossip
+            )
             self._reports[node] = time.monotonic(), report
 
 
-def _shown(copy: Held | HeldHint) -> ShownCopy:
+def _make_replica_view(copy: Held | HeldHint) -> ReplicaView:
     values = [
-        ShownValue(
-            None if value.deleted or value.expires_in_ms == 0 else text_of(value.body),
+        SiblingView(
+            None if value.deleted or value.expires_in_ms == 0 else shorten_value(value.body),
             value.named_dot,
         )
-        for value in copy.values[:SHOWN_SIBLINGS_MAX]
+        for value in copy.values[:DISPLAYED_SIBLINGS_MAX]
     ]
     hint_for = copy.target if isinstance(copy, HeldHint) else None
-    return ShownCopy(hint_for, copy.clock, values, more=len(copy.values) - len(values))
+    return ReplicaView(hint_for, copy.clock, values, more=len(copy.values) - len(values))

@@ -9,7 +9,7 @@ from chaos.checkers.findings import Finding, Measurement, observe
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.counters import counter_rise
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements import tombstones
 from chaos.experiments.measurements.node_counters import is_gauge_zero
@@ -122,7 +122,9 @@ class Deletes(Experiment):
                 await stage.wait_until_noticed()
                 await _tear(stage, torn, alone)
         stage.say("waiting until no tombstone is left")
-        if await until(lambda: is_gauge_zero(stage, "tombstones_held"), within_s=FORGOTTEN_S_MAX):
+        if await wait_until(
+            lambda: is_gauge_zero(stage, "tombstones_held"), within_s=FORGOTTEN_S_MAX
+        ):
             stage.mark(FORGOTTEN)
         for each in quorums:
             await each.write(

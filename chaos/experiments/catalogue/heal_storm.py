@@ -9,7 +9,7 @@ from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_free_window
 from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_rise, hints_held
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import (
@@ -138,7 +138,7 @@ class HealStorm(Experiment):
                 await stage.wait_until_noticed()
                 await stage.last(CUT_S, "both sides write, and keep hints for the other")
             await stage.last(STORM_S + 0.5, "the split is healed, and replicas are repaired")
-            await until(
+            await wait_until(
                 lambda: is_gauge_zero(stage, "hints_held"), within_s=DRAINED_S_MAX - STORM_S
             )
             await stage.last(1.5, "hints are delivered, and clients go on")

@@ -13,7 +13,7 @@ from chaos.checkers.recordings.recording import RecordedFault, Trial
 from chaos.checkers.support import counters
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import Place, placements_by_key
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import check_all_sides_asked, measure_availability
 from chaos.experiments.measurements.node_counters import is_gauge_zero, read_gauge
@@ -137,7 +137,9 @@ class HintedHandoff(Experiment):
             async with stage.inject(Fault.of("kill", holder)):
                 stage.say(f"{holder} is dead with its {hints[holder]} hints; {primary} returns")
                 await away.aclose()
-                await until(lambda: is_gauge_zero(stage, "hints_held"), within_s=DELIVERED_S_MAX)
+                await wait_until(
+                    lambda: is_gauge_zero(stage, "hints_held"), within_s=DELIVERED_S_MAX
+                )
                 stage.figures[LEFT] = sum((await read_gauge(stage, "hints_held")).values())
 
 

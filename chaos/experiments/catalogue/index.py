@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from importlib.resources import files
 from typing import Final, NamedTuple
 
-from chaos.clusters.host.packages import missing
+from chaos.clusters.host.packages import missing_packages
 from chaos.errors import SettingError
 from chaos.experiments.catalogue.baseline import Baseline
 from chaos.experiments.catalogue.cart import CartSplit
@@ -47,7 +47,7 @@ from chaos.faults.links import CutKind
 
 def _with_numpy() -> tuple[Experiment, ...]:
     """The experiments that need numpy, if it is installed. The rest can be simulated without it."""
-    if "numpy" in missing():
+    if "numpy" in missing_packages():
         return ()
     from chaos.experiments.catalogue.pbs import StalenessPrediction
 

@@ -22,7 +22,7 @@ from chaos.checkers.recordings.windows import Window
 from chaos.checkers.rules import health, jobs, web_sessions
 from chaos.checkers.rules.fault_effects import check_lab
 from chaos.checkers.rules.staleness import check_reads
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.errors import ClusterError
 from chaos.experiments.catalogue.regions import REGION_NODES
 from chaos.experiments.experiment import Experiment
@@ -209,7 +209,7 @@ async def _primary(stage: TrialContext) -> str:
         used = {await client.redis.master(anew=True) for client in stage.clients.values()}
         return len(used) == len(set(map(region_of, stage.plan.nodes)))
 
-    if not await until(agree, within_s=NOTICED_S_MAX):
+    if not await wait_until(agree, within_s=NOTICED_S_MAX):
         raise ClusterError(f"after {NOTICED_S_MAX:g} s the Sentinels name different masters")
     return await stage.clients[f"{NEAR}1"].redis.master()
 

@@ -12,7 +12,7 @@ from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support import counters
 from chaos.checkers.support.objects import final_state_of, placements_by_key, states_by_key
 from chaos.checkers.support.spans import inner_span
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
@@ -148,7 +148,7 @@ class LostDisk(Experiment):
         # One with the last partition, which a loop that ends too early leaves out.
         last = (await stage.observer.replicas(asked))[-1]
         node = stage.rng.choice([one for one in last if one != asked])
-        if not await until(lambda: stage.observer.all_equal(nodes), within_s=EQUAL_S_MAX):
+        if not await wait_until(lambda: stage.observer.all_equal(nodes), within_s=EQUAL_S_MAX):
             raise ClusterError(f"replicas differ {EQUAL_S_MAX:g} s after they were written")
         stage.mark("warm")
         await stage.last(IDLE_S, "the cluster is idle")

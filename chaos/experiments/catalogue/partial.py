@@ -12,7 +12,7 @@ from chaos.checkers.recordings.windows import Window, detected_window, requests_
 from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_rise
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import placements_by_key
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.partitions import measure_stale_reads
@@ -132,4 +132,4 @@ async def _relayed(stage: TrialContext, workloads: Sequence[Workload]) -> None:
                 left.remove(workload)
         return not left
 
-    await until(none_left, within_s=RELAYED_S_MAX)
+    await wait_until(none_left, within_s=RELAYED_S_MAX)

@@ -8,7 +8,7 @@ from chaos.checkers.findings import Finding, measure, observe
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Trial
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
@@ -85,4 +85,4 @@ class ReadRepair(Experiment):
             stage.figures[LEFT] = await stage.differing()
             return not stage.figures[LEFT]
 
-        await until(all_mended, within_s=REPAIR_S_MAX)
+        await wait_until(all_mended, within_s=REPAIR_S_MAX)

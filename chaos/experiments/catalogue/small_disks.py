@@ -12,7 +12,7 @@ from chaos.checkers.recordings.recording import StoreKind, Trial
 from chaos.checkers.recordings.values import incompressible
 from chaos.checkers.rules import convergence, health, lost_writes, resurrection
 from chaos.checkers.rules.fault_effects import check_lab
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.experiments.catalogue.regions import REGION_NODES, SIDES
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
@@ -202,7 +202,7 @@ async def _repair(stage: TrialContext) -> None:
         return not await stage.differing()
 
     stage.say("waiting until every replica has made space for what it lacks")
-    await until(is_stored, within_s=stage.plan.convergence_s_max)
+    await wait_until(is_stored, within_s=stage.plan.convergence_s_max)
 
 
 async def _recover(stage: TrialContext, writers: Sequence[_Writer]) -> None:
@@ -215,5 +215,5 @@ async def _recover(stage: TrialContext, writers: Sequence[_Writer]) -> None:
 
     stage.say("waiting until the space is free")
     healed_s = stage.clock_s()
-    if await until(is_free, within_s=RECOVERY_S_MAX):
+    if await wait_until(is_free, within_s=RECOVERY_S_MAX):
         stage.figures[RECOVERED_S] = stage.clock_s() - healed_s

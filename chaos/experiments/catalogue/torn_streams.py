@@ -10,7 +10,7 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_window, requests_in
-from chaos.clusters.host.open_files import open_files
+from chaos.clusters.host.open_files import count_open_files
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import blame_unanswered
 from chaos.experiments.trial.context import TrialContext
@@ -181,7 +181,7 @@ async def _count_files(stage: TrialContext, label: str) -> None:
     """How many files each node has open, but for its clients' connections, which come and go."""
     figures = await stage.observer.figures(stage.plan.nodes)
     for node, seen in figures.items():
-        if (files := open_files(int(seen["os_pid"]))) is not None:
+        if (files := count_open_files(int(seen["os_pid"]))) is not None:
             stage.figures[label + node] = files - seen["http_connections"]
 
 

@@ -12,8 +12,8 @@ from rich.console import Console
 from chaos.checkers.findings import Judgement
 from chaos.checkers.outcomes import Verdict, worst_verdict
 from chaos.checkers.recordings.recording import Recording, load_recording, read_run
-from chaos.clusters.host.packages import missing
-from chaos.clusters.proxies.toxiproxy.install import toxiproxy
+from chaos.clusters.host.packages import missing_packages
+from chaos.clusters.proxies.toxiproxy.install import run_toxiproxy
 from chaos.errors import RecordingError, SettingError
 from chaos.experiments.catalogue.index import SETS, find_experiments
 from chaos.experiments.experiment import Experiment
@@ -78,7 +78,7 @@ async def perform(batch: Batch, console: Console) -> Verdict:
         bar = Bar(console, expected_s)
         await stack.enter_async_context(bar.shown())
         bar.say("looking for Toxiproxy")
-        api, version = await stack.enter_async_context(toxiproxy(batch.directory, bar.say))
+        api, version = await stack.enter_async_context(run_toxiproxy(batch.directory, bar.say))
         for order in orders:
             bar.of(order.experiment)
             recording = await real_run.run(
@@ -203,7 +203,7 @@ def _report(
 ) -> Judgement:
     files.keep(experiment, directory)
     judgement = judge_run(experiment, recording)
-    if missing():
+    if missing_packages():
         export_judgement(judgement, directory)
         terminal.show_judgement(console, recording, judgement, None)
         remedy = (

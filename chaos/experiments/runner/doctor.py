@@ -7,10 +7,15 @@ from pathlib import Path
 from typing import Final
 
 from chaos.checkers.recordings.recording import Probe
-from chaos.clusters.host.packages import MODULES
+from chaos.clusters.host.packages import EXTRA_MODULES
 from chaos.clusters.host.ports import free_base_port, free_ports
-from chaos.clusters.proxies.probes import prove
-from chaos.clusters.proxies.toxiproxy.install import Found, Say, find_or_get, serving
+from chaos.clusters.proxies.probes import run_probes
+from chaos.clusters.proxies.toxiproxy.install import (
+    LinePrinter,
+    ToxiproxyLocation,
+    find_or_install,
+    open_server,
+)
 from chaos.clusters.proxies.toxiproxy.server import VERSION
 from chaos.errors import LabError, MeshError, ServerMissing
 from dynamo.version import VERSION as STORE_VERSION
@@ -19,14 +24,14 @@ _NODES: Final = 5
 _LINKS: Final = 60
 
 
-async def examine(say: Say) -> tuple[Probe, ...]:
+async def examine(say: LinePrinter) -> tuple[Probe, ...]:
     """Run all checks. Installs Toxiproxy if it is missing, and reports each step to `say`."""
     return (*_packages(), _ports(), *await _toxiproxy(say))
 
 
 def _packages() -> tuple[Probe, ...]:
     versions = {"Python": platform.python_version(), "dynamo": STORE_VERSION}
-    versions |= {package: version(package) for package in MODULES}
+    versions |= {package: version(package) for package in EXTRA_MODULES}
     return tuple(Probe(name=name, passed=True, description=said) for name, said in versions.items())
 
 
@@ -40,9 +45,9 @@ def _ports() -> Probe:
     return Probe(name="ports", passed=True, description=said)
 
 
-async def _toxiproxy(say: Say) -> tuple[Probe, ...]:
+async def _toxiproxy(say: LinePrinter) -> tuple[Probe, ...]:
     try:
-        found = await find_or_get(say)
+        found = await find_or_install(say)
     except ServerMissing as error:
         return (Probe(name="Toxiproxy", passed=False, description=str(error)),)
     try:
@@ -52,13 +57,13 @@ async def _toxiproxy(say: Say) -> tuple[Probe, ...]:
         return (Probe(name="Toxiproxy", passed=False, description=said),)
 
 
-async def _tried(found: Found) -> tuple[Probe, ...]:
+async def _tried(found: ToxiproxyLocation) -> tuple[Probe, ...]:
     with tempfile.TemporaryDirectory() as directory:
-        async with serving(found, Path(directory)) as (api, its_version):
-            return (_server(found, its_version), *await prove(api))
+        async with open_server(found, Path(directory)) as (api, its_version):
+            return (_server(found, its_version), *await run_probes(api))
 
 
-def _server(found: Found, its_version: str) -> Probe:
+def _server(found: ToxiproxyLocation, its_version: str) -> Probe:
     known = "" if its_version == VERSION else f" (the lab was measured with {VERSION})"
     said = f"{its_version}{known}: {found.where}, {found.how}"
     return Probe(name="Toxiproxy", passed=True, description=said)

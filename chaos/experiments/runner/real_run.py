@@ -26,9 +26,9 @@ from chaos.checkers.recordings.recording import (
     save_run,
     save_trial,
 )
-from chaos.clusters.host.waiting import until
-from chaos.clusters.proxies.probes import prove
-from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.proxies.probes import run_probes
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.clusters.real import logs
 from chaos.errors import ClusterError, LabError, NodeLost
 from chaos.experiments.experiment import Experiment
@@ -94,7 +94,7 @@ class RunRequest:
 
 async def run(
     order: RunRequest,
-    api: Api,
+    api: ToxiproxyClient,
     version: str,
     progress: Progress,
     *,
@@ -140,10 +140,14 @@ def begin_run(order: RunRequest, versions: Mapping[str, str], *, simulated: bool
 
 @asynccontextmanager
 async def _opened(
-    api: Api, wiring: Wiring, plan: TrialPlan, directory: Path, clock_s: Callable[[], float]
+    api: ToxiproxyClient,
+    wiring: Wiring,
+    plan: TrialPlan,
+    directory: Path,
+    clock_s: Callable[[], float],
 ) -> AsyncIterator[Opened]:
     async with (
-        _beside(prove(api)) as probing,
+        _beside(run_probes(api)) as probing,
         run_deployment(DEPLOYMENTS[plan.store](plan, directory, clock_s, api, wiring)) as store,
     ):
         yield store, await probing
@@ -306,7 +310,7 @@ async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:
         await sampler.look()
         return sampler.samples[-1].nodes.keys() >= set(serving)
 
-    if not await until(shows_all, within_s=_LAST_LOOK_S_MAX):
+    if not await wait_until(shows_all, within_s=_LAST_LOOK_S_MAX):
         raise ClusterError(f"after {_LAST_LOOK_S_MAX:g} s a node does not tell its figures")
 
 

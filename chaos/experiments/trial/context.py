@@ -27,7 +27,7 @@ from chaos.checkers.recordings.recording import (
     ReplicaState,
     StoreKind,
 )
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.clusters.observer import ObjectKey
 from chaos.errors import ClusterError
 from chaos.experiments.trial.deployments.deployment import Deployment
@@ -139,7 +139,7 @@ class TrialContext(Nemesis):
                     bucket = client.bucket(database, bucket_type=Conflicts.REDIS.value)
                     if node in setters:
                         await bucket.set_properties(dict(properties))
-                    if not await until(partial(are_known, bucket), within_s=NOTICED_S_MAX):
+                    if not await wait_until(partial(are_known, bucket), within_s=NOTICED_S_MAX):
                         raise ClusterError(f"{node} lacks the properties of database {database}")
             except DynamoError as error:
                 raise ClusterError(f"database {database} refuses {properties}: {error}") from error
@@ -265,7 +265,7 @@ class TrialContext(Nemesis):
         async def equal() -> bool:
             return await self.deployment.has_converged(self.members)
 
-        if await until(equal, within_s=self.plan.convergence_s_max):
+        if await wait_until(equal, within_s=self.plan.convergence_s_max):
             self.mark("converged")
 
 

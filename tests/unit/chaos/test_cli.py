@@ -261,7 +261,7 @@ def nothing_to_proxy(directory: Path, say: object) -> NoReturn:
 def test_a_link_that_there_is_not_is_refused_before_anything_is_started(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(batch, "toxiproxy", nothing_to_proxy)
+    monkeypatch.setattr(batch, "run_toxiproxy", nothing_to_proxy)
     out = tmp_path / "runs"
     said = refused("run", "E0", "--bypass", "n1>n9", "--out", str(out))
     assert said == "no such links in baseline: n1>n9"
@@ -273,7 +273,7 @@ def test_a_link_that_there_is_not_is_refused_before_anything_is_started(
 def test_where_nothing_can_be_kept_the_place_is_blamed(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(batch, "toxiproxy", nothing_to_proxy)
+    monkeypatch.setattr(batch, "run_toxiproxy", nothing_to_proxy)
     file = tmp_path / "file"
     file.write_text("")
     said = refused("run", "E0", "--out", str(file / "runs"))
@@ -284,7 +284,7 @@ def test_where_nothing_can_be_kept_the_place_is_blamed(
 def test_a_run_has_its_directory_for_itself(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(batch, "toxiproxy", nothing_to_proxy)
+    monkeypatch.setattr(batch, "run_toxiproxy", nothing_to_proxy)
     monkeypatch.setattr(time, "strftime", lambda form: "now")
     (tmp_path / "now-E0").mkdir()
     said = refused("run", "E0", "--out", str(tmp_path))

@@ -7,10 +7,16 @@ import tracemalloc
 import pytest
 
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
-from chaos.demo.page.key import SHOWN_CHARACTERS_MAX, KeyRequest, text_of
-from chaos.demo.page.score import OPERATIONS_KEPT, PLOT_WINDOW_S, KeyHistory, Result, Score
+from chaos.demo.page.key import VALUE_CHARACTERS_MAX, KeyRequest, shorten_value
+from chaos.demo.page.score import (
+    OPERATIONS_KEPT,
+    PLOT_WINDOW_S,
+    KeyHistory,
+    RequestCounts,
+    Scoreboard,
+)
 
-REFUSED = Result(refused=True, predicted=True, reads=False, stale=False)
+REFUSED = RequestCounts(refused=True, predicted=True, reads=False, stale=False)
 
 
 def record(history, at_s, until_s=None, **fields):
@@ -74,7 +80,7 @@ def test_a_history_stays_small_and_that_makes_no_read_stale():
 
 
 def test_a_request_from_before_a_restart_is_plotted_but_not_in_the_totals():
-    score = Score()
+    score = Scoreboard()
     score.add("n1", 100.1, REFUSED)
     score.restart(100.5)
     for node, sent_s in ("n1", 100.4), ("n2", 100.6), ("n3", 100.7):
@@ -82,15 +88,19 @@ def test_a_request_from_before_a_restart_is_plotted_but_not_in_the_totals():
     assert score.total(["n1", "n2"]) == dict.fromkeys(
         ["requests", "refused", "predicted", "predictable"], 1
     )
-    assert [second["refused"] for second in score.seconds(["n1", "n2"], 102)[-3:]] == [0, 3, 0]
+    assert [second["refused"] for second in score.counts_by_second(["n1", "n2"], 102)[-3:]] == [
+        0,
+        3,
+        0,
+    ]
 
 
 def test_only_the_plotted_seconds_are_kept():
-    score = Score()
+    score = Scoreboard()
     for second in range(3 * PLOT_WINDOW_S + 1):
         score.add("n1", second, REFUSED)
-    assert all(score.seconds(["n1"], 3 * PLOT_WINDOW_S))
-    assert not any(score.seconds(["n1"], 2 * PLOT_WINDOW_S))
+    assert all(score.counts_by_second(["n1"], 3 * PLOT_WINDOW_S))
+    assert not any(score.counts_by_second(["n1"], 2 * PLOT_WINDOW_S))
 
 
 @pytest.mark.parametrize(
@@ -106,5 +116,5 @@ def test_a_value_stays_one_argument_of_the_shown_command(value, words):
 
 
 def test_a_long_or_binary_value_is_shown_as_short_text():
-    assert text_of("🥛".encode() * 1000) == "🥛" * SHOWN_CHARACTERS_MAX + "…"
-    assert text_of(b"a\xff") == "a\ufffd"
+    assert shorten_value("🥛".encode() * 1000) == "🥛" * VALUE_CHARACTERS_MAX + "…"
+    assert shorten_value(b"a\xff") == "a\ufffd"

@@ -11,17 +11,17 @@ from chaos.checkers.recordings.recording import Probe
 from chaos.clusters.proxies import probes
 from chaos.clusters.proxies.probes import (
     ANSWER_S_MAX,
-    FRAME,
-    PATIENT_S,
+    ECHO_FRAME,
     PRIMITIVES,
-    Answer,
-    Connection,
+    RETRY_TIMEOUTS_S,
     EchoServer,
-    Primitive,
+    LinkPrimitive,
+    ProbeAnswer,
+    ProbeConnection,
     ProbeResult,
-    prove,
+    run_probes,
 )
-from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.errors import MeshError
 from chaos.faults.links import LinkState
 from dynamo.core.ids import Address
@@ -33,47 +33,49 @@ COME_S_MAX = 5.0
 
 
 @pytest.mark.parametrize("primitive", PRIMITIVES, ids=lambda primitive: primitive.name)
-def test_what_is_expected_of_a_primitive_fits_it(primitive: Primitive) -> None:
-    assert primitive.fits(primitive.expected)
-    assert not primitive.fits(replace(primitive.expected, done=9))
+def test_what_is_expected_of_a_primitive_fits_it(primitive: LinkPrimitive) -> None:
+    assert primitive.matches(primitive.expected)
+    assert not primitive.matches(replace(primitive.expected, done=9))
 
 
 def test_a_request_may_come_just_as_its_connection_is_closed() -> None:
     seen = CLOSES_LATE.expected
-    assert CLOSES_LATE.fits(replace(seen, busy=Answer.RESET))
-    assert CLOSES_LATE.fits(replace(seen, fresh=Answer.RESET))
+    assert CLOSES_LATE.matches(replace(seen, busy=ProbeAnswer.RESET))
+    assert CLOSES_LATE.matches(replace(seen, fresh=ProbeAnswer.RESET))
 
 
 def test_who_sent_nothing_is_not_reset() -> None:
-    assert not CLOSES_LATE.fits(replace(CLOSES_LATE.expected, idle=Answer.RESET))
+    assert not CLOSES_LATE.matches(replace(CLOSES_LATE.expected, idle=ProbeAnswer.RESET))
 
 
-@pytest.mark.parametrize("answer", [Answer.SILENCE, Answer.OK, Answer.TORN])
-def test_a_connection_that_is_to_be_closed_must_end(answer: Answer) -> None:
-    assert not CLOSES_LATE.fits(replace(CLOSES_LATE.expected, busy=answer))
+@pytest.mark.parametrize("answer", [ProbeAnswer.SILENCE, ProbeAnswer.OK, ProbeAnswer.TORN])
+def test_a_connection_that_is_to_be_closed_must_end(answer: ProbeAnswer) -> None:
+    assert not CLOSES_LATE.matches(replace(CLOSES_LATE.expected, busy=answer))
 
 
 def test_where_nothing_is_closed_by_the_clock_an_end_is_no_reset() -> None:
     for name in ("refuse", "torn requests"):
         primitive = PRIMITIVE[name]
-        assert not primitive.fits(replace(primitive.expected, busy=Answer.RESET))
+        assert not primitive.matches(replace(primitive.expected, busy=ProbeAnswer.RESET))
     resetting = PRIMITIVE["reset at requests"]
-    assert not resetting.fits(replace(resetting.expected, fresh=Answer.CLOSED))
+    assert not resetting.matches(replace(resetting.expected, fresh=ProbeAnswer.CLOSED))
 
 
-@pytest.mark.parametrize(("read", "ends"), [(True, Answer.CLOSED), (False, Answer.RESET)])
+@pytest.mark.parametrize(("read", "ends"), [(True, ProbeAnswer.CLOSED), (False, ProbeAnswer.RESET)])
 async def test_a_connection_closed_before_its_bytes_were_read_is_reset(
-    read: bool, ends: Answer
+    read: bool, ends: ProbeAnswer
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(COME_S_MAX)
-        connection = await Connection.to(Address(*server.getsockname()))
+        connection = await ProbeConnection.open(Address(*server.getsockname()))
         try:
             accepted, _ = server.accept()
             accepted.settimeout(COME_S_MAX)
             with accepted:
                 asking = asyncio.create_task(connection.ask(COME_S_MAX))
-                await asyncio.to_thread(accepted.recv, len(FRAME), 0 if read else socket.MSG_PEEK)
+                await asyncio.to_thread(
+                    accepted.recv, len(ECHO_FRAME), 0 if read else socket.MSG_PEEK
+                )
             assert await asking is ends
         finally:
             connection.close()
@@ -83,7 +85,7 @@ async def test_a_connection_closed_before_its_bytes_were_read_is_reset(
 
 
 async def tried(
-    monkeypatch: pytest.MonkeyPatch, primitive: Primitive, *found: ProbeResult
+    monkeypatch: pytest.MonkeyPatch, primitive: LinkPrimitive, *found: ProbeResult
 ) -> tuple[Probe, list[float]]:
     """What is said of a primitive that looks so in one try after the other, and how long each was
     waited for.
@@ -91,14 +93,14 @@ async def tried(
     left, waited_s = list(found), []
 
     async def observe(
-        scratch: EchoServer, broken: LinkState, patience_s: float = ANSWER_S_MAX
+        echo: EchoServer, broken: LinkState, timeout_s: float = ANSWER_S_MAX
     ) -> ProbeResult:
-        waited_s.append(patience_s)
+        waited_s.append(timeout_s)
         return left.pop(0)
 
-    monkeypatch.setattr(probes, "observe", observe)
-    scratch = EchoServer.made(cast("Api", None), (1, 2))
-    return await probes._see(primitive, scratch), waited_s
+    monkeypatch.setattr(probes, "observe_fault", observe)
+    echo = EchoServer.on_ports(cast("ToxiproxyClient", None), (1, 2))
+    return await probes._probe_primitive(primitive, echo), waited_s
 
 
 async def test_what_is_as_expected_is_not_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,11 +113,11 @@ async def test_what_is_as_expected_is_not_tried_again(monkeypatch: pytest.Monkey
 @pytest.mark.parametrize(
     ("name", "late"),
     [
-        ("reset at requests", {"busy": Answer.SILENCE}),
-        ("torn replies", {"busy": Answer.SILENCE, "healed": Answer.TORN}),
+        ("reset at requests", {"busy": ProbeAnswer.SILENCE}),
+        ("torn replies", {"busy": ProbeAnswer.SILENCE, "healed": ProbeAnswer.TORN}),
         ("drop replies", {"done": 1, "done_later": 1}),
         ("stall both", {"done_later": 1}),
-        ("refuse", {"busy": Answer.RESET}),
+        ("refuse", {"busy": ProbeAnswer.RESET}),
     ],
 )
 async def test_what_a_busy_machine_does_too_late_is_tried_again_twice_with_more_patience(
@@ -125,15 +127,15 @@ async def test_what_a_busy_machine_does_too_late_is_tried_again_twice_with_more_
     seen = replace(primitive.expected, **late)
     probe, waited_s = await tried(monkeypatch, primitive, seen, primitive.expected)
     assert probe.passed
-    assert waited_s == [ANSWER_S_MAX, PATIENT_S[0]]
+    assert waited_s == [ANSWER_S_MAX, RETRY_TIMEOUTS_S[0]]
     probe, waited_s = await tried(monkeypatch, primitive, seen, seen, primitive.expected)
     assert probe.passed
-    assert waited_s == [ANSWER_S_MAX, *PATIENT_S]
+    assert waited_s == [ANSWER_S_MAX, *RETRY_TIMEOUTS_S]
 
 
 async def test_what_fails_three_times_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     primitive = PRIMITIVE["reset at requests"]
-    seen = replace(primitive.expected, busy=Answer.SILENCE)
+    seen = replace(primitive.expected, busy=ProbeAnswer.SILENCE)
     probe, waited_s = await tried(monkeypatch, primitive, *[seen] * 3)
     assert not probe.passed
     assert len(waited_s) == 3
@@ -143,12 +145,12 @@ async def test_what_fails_three_times_counts(monkeypatch: pytest.MonkeyPatch) ->
 @pytest.mark.parametrize(
     ("name", "through"),
     [
-        ("drop both", {"fresh": Answer.OK}),
+        ("drop both", {"fresh": ProbeAnswer.OK}),
         ("drop requests", {"done": 1}),
         ("drop requests", {"done_later": 1}),
         ("stall requests", {"done": 1, "done_later": 1}),
-        ("stall both", {"busy": Answer.TORN}),
-        ("refuse", {"connecting": Answer.OK, "fresh": Answer.SILENCE}),
+        ("stall both", {"busy": ProbeAnswer.TORN}),
+        ("refuse", {"connecting": ProbeAnswer.OK, "fresh": ProbeAnswer.SILENCE}),
     ],
 )
 async def test_what_gets_through_a_cut_counts_at_once(
@@ -174,5 +176,5 @@ async def test_where_a_port_was_taken_meanwhile_others_are_tried(
 
         monkeypatch.setattr(probes, "free_ports", free_ports)
         with pytest.raises(MeshError, match=r"the links could not be tried: .*already in use"):
-            await prove(cast("Api", None), ["refuse"])
+            await run_probes(cast("ToxiproxyClient", None), ["refuse"])
     assert asked == [2, 2, 2]

@@ -11,7 +11,7 @@ import pytest
 
 from chaos.checkers.recordings.recording import Placement, Probe, Trial, load_recording, read_run
 from chaos.clusters.host import waiting
-from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.errors import ClusterError, RecordingError
 from chaos.experiments.catalogue.baseline import Baseline
 from chaos.experiments.runner import real_run
@@ -217,7 +217,7 @@ async def test_a_script_that_leaves_a_node_stopped_is_wrong() -> None:
 
 
 async def test_the_last_look_shows_all_who_serve(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(waiting, "_LOOK_S", 0.0)
+    monkeypatch.setattr(waiting, "_POLL_S", 0.0)
     cluster = Cluster()
     figures = cluster.observer.seen.pop("n2")
     looks = itertools.count(1)
@@ -262,7 +262,9 @@ async def test_a_run_that_is_interrupted_says_what_it_was_and_cannot_be_judged(
         wiring=Wiring(),
     )
     with pytest.raises(ClusterError, match="no cluster"):
-        await real_run.run(order, cast("Api", None), "2.12.0", Silent(), spoiled=lambda trial: "")
+        await real_run.run(
+            order, cast("ToxiproxyClient", None), "2.12.0", Silent(), spoiled=lambda trial: ""
+        )
     assert read_run(tmp_path).command == order.command
     with pytest.raises(RecordingError, match="cannot read"):
         load_recording(tmp_path)

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.errors import MeshError
 from chaos.experiments.trial import sampling
 from chaos.experiments.trial.deployments.deployment import ProxiedDeployment
@@ -73,7 +73,7 @@ async def test_looks_go_on_for_as_long_as_the_block_and_no_longer(
         return len(sampler.samples) >= 5
 
     async with sampler.running():
-        assert await until(several, within_s=5)
+        assert await wait_until(several, within_s=5)
     seen = len(sampler.samples)
     for _ in range(20):
         await asyncio.sleep(0)

@@ -23,7 +23,7 @@ Change = Callable[[Eyes], None]
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(self_checks, "_SILENT_S", 0.0)
-    monkeypatch.setattr(waiting, "_LOOK_S", 0.0)
+    monkeypatch.setattr(waiting, "_POLL_S", 0.0)
 
 
 class Watched(Eyes):

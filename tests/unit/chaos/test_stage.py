@@ -30,7 +30,7 @@ class GivenUp(Exception):
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(waiting, "_LOOK_S", 0.001)
+    monkeypatch.setattr(waiting, "_POLL_S", 0.001)
     monkeypatch.setattr(context, "_ACT_S", 0.0)
 
 
@@ -183,7 +183,7 @@ async def settles(stage: TrialContext) -> bool:
     async def looked_at_or_done() -> bool:
         return asking.done() or eyes.looks >= looks + 10
 
-    assert await waiting.until(looked_at_or_done, within_s=5)
+    assert await waiting.wait_until(looked_at_or_done, within_s=5)
     if not asking.done():
         asking.cancel()
         return False

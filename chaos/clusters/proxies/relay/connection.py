@@ -45,7 +45,7 @@ class Toxics:
         await self._changed.wait()
 
 
-class Connection:
+class RelayedConnection:
     """A client's connection, and the one to the upstream server that belongs to it."""
 
     def __init__(

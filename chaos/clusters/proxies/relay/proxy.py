@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final
 
-from chaos.clusters.proxies.relay.connection import Connection, Toxics
+from chaos.clusters.proxies.relay.connection import RelayedConnection, Toxics
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.faults.links import LinkState, Toxic, ToxicKind
 
@@ -17,7 +17,7 @@ class Proxy:
         self.spec = spec
         self._toxics = Toxics()
         self._listener: asyncio.Server | None = None
-        self._connections: dict[asyncio.Task[None], Connection] = {}
+        self._connections: dict[asyncio.Task[None], RelayedConnection] = {}
 
     @property
     def state(self) -> LinkState:
@@ -54,7 +54,7 @@ class Proxy:
             await self._close_connections()
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        connection = Connection(reader, writer, self._toxics)
+        connection = RelayedConnection(reader, writer, self._toxics)
         if self._listener is None:  # it was accepted just before `disable`
             connection.close()
             return

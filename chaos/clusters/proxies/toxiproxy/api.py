@@ -2,7 +2,7 @@
 
 It wraps `toxiproxy-python`, which by itself has no timeout, takes a 500 for success, caches stale
 state, cannot change a toxic, and uses the environment's HTTP proxy. That library keeps the server's
-address in a class, so each `Api` makes its own subclass.
+address in a class, so each `ToxiproxyClient` makes its own subclass.
 """
 
 import asyncio
@@ -52,7 +52,7 @@ class _Response(Protocol):
     text: str
 
 
-class Api:
+class ToxiproxyClient:
     """A client of the proxy server at `address`. Closing it leaves the server running.
 
     Every method raises `MeshError` if the server is unreachable, too slow, or refuses.
@@ -84,11 +84,11 @@ class Api:
 
     async def version(self) -> str:
         """The server's version; `git` if it was built by `go install`."""
-        return _decoded(await self._get("/version"), VersionJson).version
+        return _decode(await self._get("/version"), VersionJson).version
 
     async def proxies(self) -> dict[str, ProxyState]:
         """All proxies, of others as well, with their toxics."""
-        found = _decoded(await self._get("/proxies"), dict[str, ProxyJson])
+        found = _decode(await self._get("/proxies"), dict[str, ProxyJson])
         return {name: ProxyState(proxy.spec, proxy.state) for name, proxy in found.items()}
 
     async def populate(self, specs: Collection[ProxySpec]) -> None:
@@ -121,7 +121,7 @@ class Api:
                 group.create_task(self._remove(name))
 
     async def _remove(self, name: str) -> None:
-        with suppress(_NotThere):
+        with suppress(_NotFound):
             await self._delete(f"/proxies/{name}")
 
     async def apply(self, proxy: str, step: Step) -> None:
@@ -145,7 +145,7 @@ class Api:
         """
         try:
             text = (await self._get("/metrics")).decode()
-        except _NotThere:
+        except _NotFound:
             return {}
         return {name: int(float(number)) for name, number in _SENT.findall(text)}
 
@@ -165,26 +165,26 @@ class Api:
         return {"timeout": self._call_s_max, "proxies": {"http": None, "all": None}}
 
     async def _call(self, what: str, call: Callable[[], _Response]) -> bytes:
-        said = f"{self._name} at {self.address}, {what}"
+        message = f"{self._name} at {self.address}, {what}"
         loop = asyncio.get_running_loop()
         try:
             # The library's own timeout starts anew with each byte that trickles in.
             async with asyncio.timeout(self._call_s_max):
                 response = await loop.run_in_executor(self._threads, call)
         except NotFound as error:
-            raise _NotThere(f"{said}: {_words(error)}") from None
+            raise _NotFound(f"{message}: {_error_message(error)}") from None
         except (ProxyExists, InvalidToxic) as error:
-            raise MeshError(f"{said}: {_words(error)}") from None
+            raise MeshError(f"{message}: {_error_message(error)}") from None
         except TimeoutError:
-            raise MeshError(f"{said}: no answer in {self._call_s_max:g} s") from None
+            raise MeshError(f"{message}: no answer in {self._call_s_max:g} s") from None
         except OSError as error:  # all errors of `requests` are
-            raise MeshError(f"{said}: {_reason(error)}") from None
+            raise MeshError(f"{message}: {_reason(error)}") from None
         if not 200 <= response.status_code < 300:
-            raise MeshError(f"{said}: {response.status_code}, {response.text.strip()}")
+            raise MeshError(f"{message}: {response.status_code}, {response.text.strip()}")
         return response.content
 
 
-class _NotThere(MeshError):
+class _NotFound(MeshError):
     """404."""
 
 
@@ -206,14 +206,14 @@ def _require_name(name: str) -> None:
         raise MeshError(f"{name!r} cannot name a proxy or toxic: a-z 0-9 . _ ~ - may be in it")
 
 
-def _decoded(content: bytes, kind: type[_T]) -> _T:
+def _decode(content: bytes, kind: type[_T]) -> _T:
     try:
         return msgspec.json.decode(content, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise MeshError(f"this is no answer of Toxiproxy: {content[:80]!r} ({error})") from None
 
 
-def _words(error: Exception) -> str:
+def _error_message(error: Exception) -> str:
     """The server's message, from an exception that holds the body of its reply."""
     body = error.args[0] if error.args else b""
     return body.decode(errors="replace").strip() if isinstance(body, bytes) else str(body)
@@ -222,4 +222,4 @@ def _words(error: Exception) -> str:
 def _reason(error: OSError) -> str:
     text = str(error)
     known = {"refused": "it is not there", "timed out": "no answer in time"}
-    return next((said for part, said in known.items() if part in text.lower()), text)
+    return next((message for part, message in known.items() if part in text.lower()), text)

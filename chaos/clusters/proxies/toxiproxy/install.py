@@ -20,19 +20,19 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from chaos.clusters.host.cache import cache_directory
-from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.clusters.proxies.toxiproxy.installers import (
     BINARY_NAME,
-    Route,
-    RouteFailed,
-    default_routes,
+    Installer,
+    InstallFailed,
+    default_installers,
     run_program,
 )
 from chaos.clusters.proxies.toxiproxy.server import VERSION, ToxiproxyServer
 from chaos.errors import LabError, MeshError, ServerMissing, SettingError
 from dynamo.core.ids import Address
 
-Say = Callable[[str], None]
+LinePrinter = Callable[[str], None]
 """Takes progress messages."""
 
 DEFAULT_URL: Final = "http://127.0.0.1:8474"
@@ -43,7 +43,7 @@ _PROGRESS_S: Final = 10
 _RUNNING_S_MAX: Final = 1.0
 _VERSION_S_MAX: Final = 5.0
 
-HOW_TO_GET: Final = (
+INSTALL_ADVICE: Final = (
     f"install Go 1.23 or later and run this again; or put Toxiproxy {VERSION} (`brew install"
     " toxiproxy`, or a binary from github.com/Shopify/toxiproxy/releases) into PATH as"
     f" `{BINARY_NAME}`, or name it in $TOXIPROXY_BIN"
@@ -51,7 +51,7 @@ HOW_TO_GET: Final = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
+class ToxiproxyLocation:
     """A `binary` to start, or the address of a `running` server, and `how` it was found."""
 
     how: str
@@ -63,7 +63,7 @@ class Found:
         return str(self.binary or self.running)
 
 
-def cached_path(environment: Mapping[str, str] = os.environ) -> Path:
+def cached_binary_path(environment: Mapping[str, str] = os.environ) -> Path:
     """Where an installed server is kept.
 
     Raises:
@@ -72,12 +72,14 @@ def cached_path(environment: Mapping[str, str] = os.environ) -> Path:
     return cache_directory(environment) / f"{BINARY_NAME}-{VERSION}"
 
 
-async def find(say: Say, environment: Mapping[str, str] = os.environ) -> Found | None:
+async def find_toxiproxy(
+    say: LinePrinter, environment: Mapping[str, str] = os.environ
+) -> ToxiproxyLocation | None:
     """The first installed or running server that works; None if there is none."""
     for found in _candidates(say, environment):
         try:
             await _check(found)
-        except (RouteFailed, MeshError, OSError) as error:
+        except (InstallFailed, MeshError, OSError) as error:
             if found.binary or environment.get("TOXIPROXY_URL"):  # the default is only a guess
                 say(f"skipping the Toxiproxy {found.how} ({found.where}): {error}")
         else:
@@ -85,18 +87,18 @@ async def find(say: Say, environment: Mapping[str, str] = os.environ) -> Found |
     return None
 
 
-def _candidates(say: Say, environment: Mapping[str, str]) -> Iterator[Found]:
+def _candidates(say: LinePrinter, environment: Mapping[str, str]) -> Iterator[ToxiproxyLocation]:
     if named := environment.get("TOXIPROXY_BIN"):
         if program := shutil.which(named):
-            yield Found(how="named by $TOXIPROXY_BIN", binary=Path(program).absolute())
+            yield ToxiproxyLocation(how="named by $TOXIPROXY_BIN", binary=Path(program).absolute())
         else:
             say(f"skipping $TOXIPROXY_BIN: {named} is no program")
     for directory in dict.fromkeys(environment.get("PATH", "").split(os.pathsep)):
         if program := shutil.which(BINARY_NAME, path=directory):
-            yield Found(how="found in PATH", binary=Path(program).absolute())
+            yield ToxiproxyLocation(how="found in PATH", binary=Path(program).absolute())
     try:
-        if os.path.lexists(cached := cached_path(environment)):
-            yield Found(how="kept in the cache", binary=cached.absolute())
+        if os.path.lexists(cached := cached_binary_path(environment)):
+            yield ToxiproxyLocation(how="kept in the cache", binary=cached.absolute())
     except SettingError as error:
         say(f"skipping the cache: {error}")
     url = environment.get("TOXIPROXY_URL") or DEFAULT_URL
@@ -107,37 +109,37 @@ def _candidates(say: Say, environment: Mapping[str, str]) -> Iterator[Found]:
         say(f"skipping $TOXIPROXY_URL: {url} is no address ({error})")
     else:
         how = "running at the default address" if url == DEFAULT_URL else "named by $TOXIPROXY_URL"
-        yield Found(how=how, running=address)
+        yield ToxiproxyLocation(how=how, running=address)
 
 
-async def _check(found: Found) -> None:
+async def _check(found: ToxiproxyLocation) -> None:
     """Raise unless the server is new enough, starts, and answers."""
     if found.running is not None:
-        async with Api(found.running, call_s_max=_RUNNING_S_MAX) as api:
+        async with ToxiproxyClient(found.running, call_s_max=_RUNNING_S_MAX) as api:
             await api.version()
         return
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
-        said = await run_program(
+        output = await run_program(
             found.where, "-version", silence_s_max=_VERSION_S_MAX, cwd=directory
         )
-        version = re.search(r"(\d+)\.(\d+)\S*", said)  # one that Go built says `git`
+        version = re.search(r"(\d+)\.(\d+)\S*", output)  # one that Go built says `git`
         if version and (int(version[1]), int(version[2])) < _VERSION_MIN:
             needed = ".".join(map(str, _VERSION_MIN))
-            raise RouteFailed(f"it is version {version[0]}, and {needed} or later is needed")
-        async with serving(found, directory):
+            raise InstallFailed(f"it is version {version[0]}, and {needed} or later is needed")
+        async with open_server(found, directory):
             pass
 
 
-async def find_or_get(
-    say: Say,
+async def find_or_install(
+    say: LinePrinter,
     environment: Mapping[str, str] = os.environ,
-    routes: Sequence[Route] | None = None,
-) -> Found:
-    """Find a server, or install one by the first of `routes` that works.
+    installers: Sequence[Installer] | None = None,
+) -> ToxiproxyLocation:
+    """Find a server, or install one by the first of `installers` that works.
 
     Raises:
-        ServerMissing: every place and route failed; the text says why, and what to do.
+        ServerMissing: every place and installer failed; the text says why, and what to do.
     """
     failures: list[str] = []
 
@@ -145,73 +147,77 @@ async def find_or_get(
         failures.append(line)
         say(line)
 
-    if found := await find(note_failure, environment):
+    if found := await find_toxiproxy(note_failure, environment):
         return found
     say(f"no usable Toxiproxy in PATH or in the cache: getting {VERSION}")
     try:
-        cached = cached_path(environment)
+        cached = cached_binary_path(environment)
         cached.parent.mkdir(parents=True, exist_ok=True)
         tempfile.TemporaryFile(dir=cached.parent).close()
     except (LabError, OSError) as error:
         note_failure(f"cannot write to the cache: {error}")
     else:
-        for route in default_routes() if routes is None else routes:
+        for installer in default_installers() if installers is None else installers:
             try:
-                await _install(say, route, cached)
-            except (RouteFailed, MeshError, OSError) as error:
-                note_failure(f"{route.name}: {error}")
+                await _install(say, installer, cached)
+            except (InstallFailed, MeshError, OSError) as error:
+                note_failure(f"{installer.name}: {error}")
             else:
-                return Found(how="got just now, kept in the cache", binary=cached)
+                return ToxiproxyLocation(how="got just now, kept in the cache", binary=cached)
     raise ServerMissing(
-        f"Toxiproxy {VERSION} is needed and cannot be had: {HOW_TO_GET}."
+        f"Toxiproxy {VERSION} is needed and cannot be had: {INSTALL_ADVICE}."
         f" Tried: {'; '.join(failures) or 'nothing'}."
     )
 
 
-async def _install(say: Say, route: Route, destination: Path) -> None:
-    """Get a server by this route, see that it runs, and put it in its place."""
-    say(f"trying {route.name}")
+async def _install(say: LinePrinter, installer: Installer, destination: Path) -> None:
+    """Get a server with this installer, see that it runs, and put it in its place."""
+    say(f"trying {installer.name}")
     progress = asyncio.create_task(_report_progress(say))
     try:
         with tempfile.TemporaryDirectory(
             dir=destination.parent, prefix="getting-", ignore_cleanup_errors=True
         ) as directory:
-            made = await route.get(Path(directory))
+            made = await installer.get(Path(directory))
             made.chmod(0o755)
             async with ToxiproxyServer(made, Path(directory)) as server:
                 if server.version != VERSION:
-                    raise RouteFailed(f"it says it is version {server.version}")
+                    raise InstallFailed(f"it says it is version {server.version}")
             made.replace(destination)
     finally:
         progress.cancel()
-    say(f"got it by {route.name}: {destination}")
+    say(f"got it by {installer.name}: {destination}")
 
 
-async def _report_progress(say: Say) -> None:
+async def _report_progress(say: LinePrinter) -> None:
     for waited_s in itertools.count(_PROGRESS_S, _PROGRESS_S):
         await asyncio.sleep(_PROGRESS_S)
         say(f"  {waited_s} s so far; this happens once, and a build takes about a minute")
 
 
 @asynccontextmanager
-async def toxiproxy(directory: Path, say: Say) -> AsyncIterator[tuple[Api, str]]:
+async def run_toxiproxy(
+    directory: Path, say: LinePrinter
+) -> AsyncIterator[tuple[ToxiproxyClient, str]]:
     """A server and its version. One that is started here logs into `directory`.
 
     Raises:
         ServerMissing: there is none.
         MeshError: it does not start.
     """
-    async with serving(await find_or_get(say), directory) as server:
+    async with open_server(await find_or_install(say), directory) as server:
         yield server
 
 
 @asynccontextmanager
-async def serving(found: Found, directory: Path) -> AsyncIterator[tuple[Api, str]]:
+async def open_server(
+    found: ToxiproxyLocation, directory: Path
+) -> AsyncIterator[tuple[ToxiproxyClient, str]]:
     """Start the server that was found, or connect to it if it runs already."""
     if found.binary is not None:
         async with ToxiproxyServer(found.binary, directory) as server:
             yield server.api, server.version
     else:
         assert found.running is not None
-        async with Api(found.running) as api:
+        async with ToxiproxyClient(found.running) as api:
             yield api, await api.version()

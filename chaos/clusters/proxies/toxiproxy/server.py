@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from chaos.clusters.host.ports import HOST, free_ports
-from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.errors import MeshError
 from dynamo.core.ids import Address
 
@@ -22,13 +22,13 @@ VERSION: Final = "2.12.0"
 READY_S_MAX: Final = 30.0  # Toxiproxy usually takes 10 ms, and the relay 0.5 s
 
 _STOP_S_MAX: Final = 5.0
-_LOOK_S: Final = 0.01
-_LOOK_CALL_S_MAX: Final = 1.0
+_POLL_S: Final = 0.01
+_POLL_CALL_S_MAX: Final = 1.0
 
 # A command prefix that makes a program exit when this process does. Start the command in a new
 # session. The shell execs the program. A subshell kills the process group when stdin reaches EOF or
 # gets a line, so the program and its children exit even if this process is killed.
-TIED: Final = (
+EXIT_WITH_PARENT: Final = (
     "/bin/sh",
     "-c",
     'exec 3<&0; (read _ <&3; kill -9 -$$) >&- 2>&- & exec "$@" 3<&- </dev/null',
@@ -44,7 +44,7 @@ class ProxyServer:
     `api` and `version` are set inside the block. It logs to a file, because a full pipe blocks it.
     """
 
-    api: Api
+    api: ToxiproxyClient
 
     def __init__(self, name: str, command: Sequence[str], log_path: Path) -> None:
         """`command` must take Toxiproxy's options `-host`, `-port` and `-config`."""
@@ -62,28 +62,28 @@ class ProxyServer:
 
     async def __aenter__(self) -> Self:
         (port,) = free_ports(1)
-        self.api = Api(Address(HOST, port), call_s_max=_LOOK_CALL_S_MAX)
-        mark = f"mark-{secrets.token_hex(8)}"
+        self.api = ToxiproxyClient(Address(HOST, port), call_s_max=_POLL_CALL_S_MAX)
+        marker_name = f"mark-{secrets.token_hex(8)}"
         try:
-            self._process = await self._spawn(port, mark)
-            await self._until_ready(mark)
+            self._process = await self._spawn(port, marker_name)
+            await self._wait_until_ready(marker_name)
         except BaseException:
-            await self._end()
+            await self._stop()
             raise
         self.api.close()
-        self.api = Api(self.api.address, name=self._name)
+        self.api = ToxiproxyClient(self.api.address, name=self._name)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._end()
+        await self._stop()
 
-    async def _spawn(self, port: int, mark: str) -> asyncio.subprocess.Process:
+    async def _spawn(self, port: int, marker_name: str) -> asyncio.subprocess.Process:
         try:
             self.log_path.parent.mkdir(parents=True, exist_ok=True)
-            self._config_path.write_text(json.dumps([_marker(mark)]))
+            self._config_path.write_text(json.dumps([_marker(marker_name)]))
             with self.log_path.open("ab") as log:
                 return await asyncio.create_subprocess_exec(
-                    *(*TIED, *self._command),
+                    *(*EXIT_WITH_PARENT, *self._command),
                     *("-host", HOST, "-port", str(port), "-config", str(self._config_path)),
                     stdin=asyncio.subprocess.PIPE,
                     stdout=log,
@@ -94,34 +94,34 @@ class ProxyServer:
         except OSError as error:
             raise MeshError(f"cannot start {self._name}: {error}") from error
 
-    async def _until_ready(self, mark: str) -> None:
+    async def _wait_until_ready(self, marker_name: str) -> None:
         try:
             async with asyncio.timeout(READY_S_MAX):
                 # The marker proxy shows that this is our server and not another on the same port.
-                while not await self._answers(mark):
+                while not await self._answers(marker_name):
                     if self.pid is None:
-                        raise MeshError(f"{self._name} did not start: {self._last_words()}")
-                    await asyncio.sleep(_LOOK_S)
+                        raise MeshError(f"{self._name} did not start: {self._last_log_line()}")
+                    await asyncio.sleep(_POLL_S)
                 self.version = await self.api.version()
         except TimeoutError:
             raise MeshError(
                 f"{self._name} does not answer at {self.api.address} after {READY_S_MAX:g} s:"
-                f" {self._last_words()}"
+                f" {self._last_log_line()}"
             ) from None
 
-    async def _answers(self, mark: str) -> bool:
+    async def _answers(self, marker_name: str) -> bool:
         with suppress(MeshError):
-            return mark in await self.api.proxies()
+            return marker_name in await self.api.proxies()
         return False
 
-    def _last_words(self) -> str:
+    def _last_log_line(self) -> str:
         with suppress(OSError):
             lines = self.log_path.read_text(errors="replace").strip().splitlines()
             if lines:
                 return lines[-1]
         return "it said nothing"
 
-    async def _end(self) -> None:
+    async def _stop(self) -> None:
         self.api.close()
         if self._process is None:
             return
@@ -150,8 +150,8 @@ class ToxiproxyServer(ProxyServer):
         return self
 
 
-def _marker(mark: str) -> dict[str, object]:
-    return {"name": mark, "listen": f"{HOST}:0", "upstream": f"{HOST}:1", "enabled": False}
+def _marker(marker_name: str) -> dict[str, object]:
+    return {"name": marker_name, "listen": f"{HOST}:0", "upstream": f"{HOST}:1", "enabled": False}
 
 
 def embedded_version(binary: Path) -> str | None:

@@ -31,7 +31,7 @@ _ACKED_AT: Final = 120  # tcpi_bytes_acked in struct tcp_info
 _ANSWER_S_MAX: Final = 1.0
 
 
-class Connection(NamedTuple):
+class ConnectionTraffic(NamedTuple):
     """An accepted connection: its port, the peer's, and the bytes that the peer acknowledged."""
 
     port: int
@@ -51,7 +51,9 @@ class ByteCounter:
         self._seen_ended: Counter[int] = Counter()
         self._totals: dict[int, int] = {}
 
-    def update(self, opened: Iterable[Connection], ended: Mapping[int, int]) -> dict[int, int]:
+    def update(
+        self, opened: Iterable[ConnectionTraffic], ended: Mapping[int, int]
+    ) -> dict[int, int]:
         """The bytes that each port has sent so far, which never decrease.
 
         `ended` has Toxiproxy's count for the ended connections of every port.
@@ -70,7 +72,7 @@ class ByteCounter:
         return dict(self._totals)
 
 
-def open_connections(ports: Collection[int]) -> tuple[Connection, ...]:
+def open_connections(ports: Collection[int]) -> tuple[ConnectionTraffic, ...]:
     """Connections that came in on these ports of this machine; () where nobody can tell."""
     if sys.platform != "linux":
         return ()
@@ -86,7 +88,7 @@ def open_connections(ports: Collection[int]) -> tuple[Connection, ...]:
     return ()
 
 
-def _read(kernel: socket.socket) -> Iterator[Connection]:
+def _read(kernel: socket.socket) -> Iterator[ConnectionTraffic]:
     while True:
         data = memoryview(kernel.recv(1 << 18))
         while data:
@@ -96,8 +98,8 @@ def _read(kernel: socket.socket) -> Iterator[Connection]:
             port, peer_port = _PORTS.unpack_from(data, _PORTS_AT)
             sent_bytes = _sent_bytes(data[_ATTRIBUTES_AT:length])
             if sent_bytes is not None:
-                yield Connection(port, peer_port, sent_bytes)
-            data = data[_aligned(length) :]
+                yield ConnectionTraffic(port, peer_port, sent_bytes)
+            data = data[_align(length) :]
 
 
 def _sent_bytes(attributes: memoryview) -> int | None:
@@ -106,9 +108,9 @@ def _sent_bytes(attributes: memoryview) -> int | None:
         if kind == _TCP_INFO and length >= _ATTRIBUTE.size + _ACKED_AT + _ACKED.size:
             (sent,) = _ACKED.unpack_from(attributes, _ATTRIBUTE.size + _ACKED_AT)
             return int(sent)
-        attributes = attributes[_aligned(length) :]
+        attributes = attributes[_align(length) :]
     return None
 
 
-def _aligned(length: int) -> int:
+def _align(length: int) -> int:
     return (length + 3) & ~3

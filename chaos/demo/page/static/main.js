@@ -83,14 +83,14 @@ function terminal(last) {
   const isNew = shownCommand !== (shownCommand = JSON.stringify(last));
   if (isNew && !last?.failed) commands.error = null;
   const { running, error } = commands;
-  let shown = last ?? { said: "Each action shows its shell command here." };
-  if (running) shown = { said: "Waiting for the nodes …" };
-  else if (error && error !== shown.said) shown = { said: error, failed: true };
+  let shown = last ?? { message: "Each action shows its shell command here." };
+  if (running) shown = { message: "Waiting for the nodes …" };
+  else if (error && error !== shown.message) shown = { message: error, failed: true };
   return h(
     "div.terminal",
     { role: "status", tabindex: 0 },
     shown.command && h("code", shown.command),
-    h("p", { class: shown.failed && "failed" }, shown.said),
+    h("p", { class: shown.failed && "failed" }, shown.message),
   );
 }
 

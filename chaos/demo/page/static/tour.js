@@ -50,7 +50,7 @@ export function tourPanel(state) {
 /** A request, by default for the cart, without which the tour cannot go on. */
 async function must(action, node, fields) {
   const answer = await request({ ...CART, action, node, ...fields });
-  if (answer.failed) throw new Error(answer.said);
+  if (answer.failed) throw new Error(answer.message);
   return answer;
 }
 
@@ -145,8 +145,8 @@ async function signUpConsistently({ load }) {
 
 async function signUpAgain() {
   await verb("heal");
-  const { person, failed, condition_failed, said } = await signUp(tour.refusedSide);
-  if (failed && !condition_failed) throw new Error(said);
+  const { person, failed, condition_failed, message } = await signUp(tour.refusedSide);
+  if (failed && !condition_failed) throw new Error(message);
   const outcome = failed ? "learns that the name is taken" : "gets the name";
   return `The network is whole, and ${person} ${outcome}. It has one owner, at the price of a refusal in the split.`;
 }

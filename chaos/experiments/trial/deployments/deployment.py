@@ -11,7 +11,7 @@ from chaos.checkers.recordings.recording import Operation
 from chaos.clusters.cluster import Cluster
 from chaos.clusters.observer import ObjectKey, Observer
 from chaos.clusters.proxies.mesh import Mesh, NodePorts, Route
-from chaos.clusters.proxies.toxiproxy.api import Api
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.errors import MeshError
 from chaos.experiments.trial.last_reads import read_all
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
@@ -110,7 +110,7 @@ class ProxiedDeployment(Deployment):
         plan: TrialPlan,
         directory: Path,
         clock_s: Callable[[], float],
-        api: Api,
+        api: ToxiproxyClient,
         wiring: Wiring,
     ) -> None:
         super().__init__(plan, directory, clock_s)

@@ -11,7 +11,7 @@ from typing import Final
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import region_of
 from chaos.clusters.host.ports import free_ports
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.clusters.proxies.mesh import Route
 from chaos.errors import ClusterError, SettingError
 from chaos.experiments.trial.deployments.deployment import Wiring
@@ -67,7 +67,7 @@ class LinkedRegions(DynamoNodes):
                 for kind in dict.fromkeys(mode.conflicts for mode in self._plan.modes):
                     claims = str(self._plan.parameters["claims"]) if kind is Conflicts.REDIS else ""
                     await client.regions.share(kind, among=[*self._clusters], claims=claims)
-        if not await until(self._all_serve, within_s=_SHARED_S_MAX):
+        if not await wait_until(self._all_serve, within_s=_SHARED_S_MAX):
             raise ClusterError(f"after {_SHARED_S_MAX:g} s a region does not serve what is shared")
 
     async def _link(self) -> None:

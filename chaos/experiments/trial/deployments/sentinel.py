@@ -16,10 +16,10 @@ from typing import Final
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation
 from chaos.clusters.host.ports import HOST, free_ports
-from chaos.clusters.host.waiting import until
+from chaos.clusters.host.waiting import wait_until
 from chaos.clusters.observer import ObjectKey
 from chaos.clusters.proxies.mesh import NodePorts, Route
-from chaos.clusters.proxies.toxiproxy.server import TIED
+from chaos.clusters.proxies.toxiproxy.server import EXIT_WITH_PARENT
 from chaos.clusters.real.cluster import RealCluster
 from chaos.errors import ClusterError, SettingError
 from chaos.experiments.trial.deployments.deployment import ProxiedDeployment, Wiring
@@ -78,7 +78,12 @@ class _Server(ServerProcess):
 
     async def _spawn(self, log_fd: int) -> asyncio.subprocess.Process:
         return await asyncio.create_subprocess_exec(
-            *(*TIED, program(), "redis.conf", *(["--sentinel"] if self.name in SENTINELS else [])),
+            *(
+                *EXIT_WITH_PARENT,
+                program(),
+                "redis.conf",
+                *(["--sentinel"] if self.name in SENTINELS else []),
+            ),
             cwd=self.log_path.parent,
             stdin=asyncio.subprocess.PIPE,
             stdout=log_fd,
@@ -119,7 +124,7 @@ class RedisWithSentinel(ProxiedDeployment):
                 cleanup.push_async_callback(server.kill)
                 await server.start()
                 await server.ready()
-            if not await until(is_ready, within_s=_ACQUAINTED_S_MAX):
+            if not await wait_until(is_ready, within_s=_ACQUAINTED_S_MAX):
                 raise ClusterError(f"after {_ACQUAINTED_S_MAX:g} s {names} do not know each other")
 
     def _lines(self, name: str) -> list[str]:
