@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from chaos.clusters.host.packages import missing_packages
+from chaos.clusters.local.packages import missing_packages
 from dynamo.process.installation import command_for_extra
 from dynamo.terminal.text import unguarded_stream
 

@@ -19,7 +19,7 @@ from typing import ClassVar, Final
 
 from chaos.checkers.recordings.recording import TimeBounds, region_of
 from chaos.clusters.cluster_state import ClusterState
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.errors import ClusterError, NodeLost, SettingError
 from chaos.faults.active import ActiveFaults
 from chaos.faults.fault import Fault

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from chaos.clusters.cluster_state import ClusterState
-from chaos.clusters.host.ports import HOST, free_base_port
+from chaos.clusters.local.ports import HOST, free_base_port
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.clusters.real.conflicts import describe_conflicts
 from chaos.clusters.real.startup import ADDED_NODES_MAX, reset_cluster, start_proxied_cluster

@@ -14,7 +14,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from chaos.clusters.control import ClusterControl
-from chaos.clusters.host.ports import HOST, is_port_free
+from chaos.clusters.local.ports import HOST, is_port_free
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.demo.consistent_type import activate_consistent_type
 from chaos.demo.page.routes import add_page

@@ -16,7 +16,7 @@ from typing import Final
 from aiohttp import web
 
 from chaos.clusters.control import ON_CHANGE_APPLIED, ClusterControl
-from chaos.clusters.host.ports import HOST
+from chaos.clusters.local.ports import HOST
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.errors import LabError
 from chaos.faults.fault import Fault

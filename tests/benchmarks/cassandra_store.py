@@ -17,7 +17,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-from chaos.clusters.host.cache import cache_directory
+from chaos.clusters.local.cache import cache_directory
 from dynamo.bench.schedule import NextRequest
 from tests.benchmarks.socket_load import REPLY_S_MAX, Refused, WrongReply, receive, value_of
 

@@ -18,7 +18,7 @@ from statistics import quantiles
 
 import uvloop
 
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 from dynamo.bench.cpu import cpu_s
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import memory_mb, tell

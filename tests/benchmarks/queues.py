@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import uvloop
 
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 from dynamo.bench.cpu import cpu_s
 from dynamo.bench.report import interpreter
 from dynamo.local.cluster import LocalCluster

@@ -18,7 +18,7 @@ from statistics import median
 import uvloop
 
 from chaos.checkers.recordings.values import incompressible
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 from dynamo.bench.cpu import cpu_s
 from dynamo.bench.report import interpreter
 from dynamo.local.cluster import LocalCluster

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.clusters.host.packages import EXTRA_MODULES
+from chaos.clusters.local.packages import EXTRA_MODULES
 from chaos.clusters.proxies.probes import PROBE_NAMES
 from chaos.experiments.runner.doctor import examine
 from tests.chaos.conftest import NOWHERE

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.clusters.host.ports import HOST, free_ports
+from chaos.clusters.local.ports import HOST, free_ports
 from chaos.clusters.proxies import choice
 from chaos.clusters.proxies.choice import run_proxy_server
 from chaos.clusters.proxies.toxiproxy import install, installers

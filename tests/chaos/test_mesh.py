@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from chaos.checkers.recordings.recording import TimeBounds
-from chaos.clusters.host.ports import HOST, free_base_port, free_ports
+from chaos.clusters.local.ports import HOST, free_base_port, free_ports
 from chaos.clusters.proxies.mesh import Mesh, NodePorts
 from chaos.clusters.proxies.probes import ECHO_FRAME, ProbeAnswer, ProbeConnection
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, closing, suppress
 import aiohttp
 import pytest
 
-from chaos.clusters.host.ports import HOST, free_ports
+from chaos.clusters.local.ports import HOST, free_ports
 from chaos.clusters.proxies.choice import make_relay_server
 from chaos.clusters.proxies.relay.proxy import Proxy
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec

@@ -5,7 +5,7 @@ from contextlib import aclosing
 
 import pytest
 
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.leader import LeaderComparison, _fault
 from chaos.experiments.trial.deployments.deployment import Wiring
 from chaos.experiments.trial.deployments.sentinel import RedisWithSentinel

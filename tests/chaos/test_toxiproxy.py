@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 from chaos.clusters.proxies.probes import (
     PRIMITIVES,
     PROBE_NAMES,

@@ -10,8 +10,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
-from chaos.clusters.host.ports import free_base_port as free_base_port
-from chaos.clusters.host.ports import is_port_free as is_port_free
+from chaos.clusters.local.ports import free_base_port as free_base_port
+from chaos.clusters.local.ports import is_port_free as is_port_free
 
 START_S_MAX = 60.0
 """Several interpreters start at once on a machine that may be busy with other tests."""

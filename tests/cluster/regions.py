@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.regions import PORTS_APART, admin_of, local_regions
 from tests.cluster.harness import free_base_port

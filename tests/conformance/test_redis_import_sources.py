@@ -8,7 +8,7 @@ import pytest
 import redis
 from redis.crc import key_slot
 
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 from dynamo.tls.authority import Authority
 from tests.conformance.redis.real_server import needs_redis
 from tests.conformance.redis.sources import lab, until

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port
 from tests.conformance.redis.real_server import needs_redis, redis_server

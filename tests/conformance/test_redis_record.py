@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port

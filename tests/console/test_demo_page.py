@@ -19,7 +19,7 @@ from chaos.checkers.predictions.availability import (
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.demo.page import load
 from chaos.demo.page.clients import BUCKET, choose_keys
 from chaos.demo.server import start_demo

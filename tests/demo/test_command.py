@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from chaos.clusters.host.ports import HOST, free_ports
+from chaos.clusters.local.ports import HOST, free_ports
 from chaos.faults.kinds import KINDS, Scope
 from tests.cluster.harness import dynamo, free_base_port
 from tests.demo.processes import processes_of, until_none_is_left

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from chaos.clusters.host.packages import EXTRA_MODULES
+from chaos.clusters.local.packages import EXTRA_MODULES
 from chaos.faults.generator import DEFAULT_KINDS
 from chaos.testing.exec_command import draw_schedule
 from tests.cluster.harness import START_S_MAX, dynamo, eventually

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final
 
-from chaos.clusters.host.modules import module_command
+from chaos.clusters.local.modules import module_command
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.clusters.proxies.toxiproxy.install import (
     LinePrinter,

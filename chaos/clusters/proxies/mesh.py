@@ -16,7 +16,7 @@ from types import TracebackType
 from typing import Final, NamedTuple, Self
 
 from chaos.checkers.recordings.recording import TimeBounds
-from chaos.clusters.host.ports import HOST, free_ports
+from chaos.clusters.local.ports import HOST, free_ports
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, task_group
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.clusters.proxies.toxiproxy.traffic import ByteCounter, open_connections

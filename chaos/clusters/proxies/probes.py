@@ -16,7 +16,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from chaos.checkers.recordings.recording import Probe
-from chaos.clusters.host.ports import HOST, free_ports
+from chaos.clusters.local.ports import HOST, free_ports
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, task_group
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.errors import MeshError

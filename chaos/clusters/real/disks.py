@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from chaos.clusters.host.modules import module_command
+from chaos.clusters.local.modules import module_command
 from chaos.clusters.real import faulty_disk
 from dynamo.local.node_process import NodeProcess, ProcessState
 

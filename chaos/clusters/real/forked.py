@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, cast
 
-from chaos.clusters.host.modules import module_command
+from chaos.clusters.local.modules import module_command
 from dynamo.local.node_process import READY_S_MAX, STOP_S_MAX, NodeProcess
 from dynamo.settings import Settings, write
 from dynamo.variables import without_settings

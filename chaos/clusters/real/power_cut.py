@@ -33,7 +33,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from chaos.clusters.host.cache import cache_directory
+from chaos.clusters.local.cache import cache_directory
 from chaos.errors import PowerError
 
 _SOURCE: Final = Path(__file__).with_suffix(".c")

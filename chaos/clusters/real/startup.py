@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from chaos.clusters.host.ports import HOST
+from chaos.clusters.local.ports import HOST
 from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.choice import run_proxy_server
 from chaos.clusters.proxies.mesh import Mesh, NodePorts, Route

@@ -9,7 +9,7 @@ from chaos.checkers.findings import Finding, Measurement, observe
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.counters import counter_rise
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements import tombstones
 from chaos.experiments.measurements.node_counters import is_gauge_zero

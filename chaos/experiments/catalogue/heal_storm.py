@@ -9,7 +9,7 @@ from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_free_window
 from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_rise, hints_held
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import (

@@ -13,7 +13,7 @@ from chaos.checkers.recordings.recording import RecordedFault, Trial
 from chaos.checkers.support import counters
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import Place, placements_by_key
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import check_all_sides_asked, measure_availability
 from chaos.experiments.measurements.node_counters import is_gauge_zero, read_gauge

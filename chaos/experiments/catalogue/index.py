@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from importlib.resources import files
 from typing import Final, NamedTuple
 
-from chaos.clusters.host.packages import missing_packages
+from chaos.clusters.local.packages import missing_packages
 from chaos.errors import SettingError
 from chaos.experiments.catalogue.baseline import Baseline
 from chaos.experiments.catalogue.cart import CartSplit

@@ -22,7 +22,7 @@ from chaos.checkers.recordings.windows import Window
 from chaos.checkers.rules import health, jobs, web_sessions
 from chaos.checkers.rules.fault_effects import check_lab
 from chaos.checkers.rules.staleness import check_reads
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.errors import ClusterError
 from chaos.experiments.catalogue.regions import REGION_NODES
 from chaos.experiments.experiment import Experiment

@@ -12,7 +12,7 @@ from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support import counters
 from chaos.checkers.support.objects import final_state_of, placements_by_key, states_by_key
 from chaos.checkers.support.spans import inner_span
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext

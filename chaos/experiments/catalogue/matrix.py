@@ -22,7 +22,7 @@ from chaos.checkers.recordings.windows import TAIL_S, detected_window, fault_fre
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.checkers.rules.staleness import check_reads
 from chaos.checkers.support.uncertainty import Proportion, estimate_proportion
-from chaos.clusters.host.packages import has_redis
+from chaos.clusters.local.packages import has_redis
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements import additions

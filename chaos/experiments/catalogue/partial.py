@@ -12,7 +12,7 @@ from chaos.checkers.recordings.windows import Window, detected_window, requests_
 from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_rise
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import placements_by_key
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.partitions import measure_stale_reads

@@ -8,7 +8,7 @@ from chaos.checkers.findings import Finding, measure, observe
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Trial
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, in_each

@@ -12,7 +12,7 @@ from chaos.checkers.recordings.recording import StoreKind, Trial
 from chaos.checkers.recordings.values import incompressible
 from chaos.checkers.rules import convergence, health, lost_writes, resurrection
 from chaos.checkers.rules.fault_effects import check_lab
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.regions import REGION_NODES, SIDES
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext

@@ -10,7 +10,7 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_window, requests_in
-from chaos.clusters.host.open_files import count_open_files
+from chaos.clusters.local.open_files import count_open_files
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import blame_unanswered
 from chaos.experiments.trial.context import TrialContext

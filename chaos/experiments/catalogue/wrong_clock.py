@@ -12,7 +12,7 @@ from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import group_by_key
 from chaos.checkers.support.spans import inner_span
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.additions import check_additions, final_values

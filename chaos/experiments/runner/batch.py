@@ -12,7 +12,7 @@ from rich.console import Console
 from chaos.checkers.findings import Judgement
 from chaos.checkers.outcomes import Verdict, worst_verdict
 from chaos.checkers.recordings.recording import Recording, load_recording, read_run
-from chaos.clusters.host.packages import missing_packages
+from chaos.clusters.local.packages import missing_packages
 from chaos.clusters.proxies.toxiproxy.install import run_toxiproxy
 from chaos.errors import RecordingError, SettingError
 from chaos.experiments.catalogue.index import SETS, find_experiments

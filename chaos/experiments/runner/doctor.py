@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Final
 
 from chaos.checkers.recordings.recording import Probe
-from chaos.clusters.host.packages import EXTRA_MODULES
-from chaos.clusters.host.ports import free_base_port, free_ports
+from chaos.clusters.local.packages import EXTRA_MODULES
+from chaos.clusters.local.ports import free_base_port, free_ports
 from chaos.clusters.proxies.probes import run_probes
 from chaos.clusters.proxies.toxiproxy.install import (
     LinePrinter,

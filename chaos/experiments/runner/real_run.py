@@ -26,7 +26,7 @@ from chaos.checkers.recordings.recording import (
     save_run,
     save_trial,
 )
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.proxies.probes import run_probes
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.clusters.real import logs

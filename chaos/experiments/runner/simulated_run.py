@@ -7,7 +7,7 @@ from pathlib import Path
 
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Recording, save_trial
-from chaos.clusters.host.packages import has_redis
+from chaos.clusters.local.packages import has_redis
 from chaos.errors import SettingError
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner.real_run import Opened, Progress, RunRequest, begin_run, perform_trial

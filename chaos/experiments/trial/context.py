@@ -27,7 +27,7 @@ from chaos.checkers.recordings.recording import (
     ReplicaState,
     StoreKind,
 )
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.observer import ObjectKey
 from chaos.errors import ClusterError
 from chaos.experiments.trial.deployments.deployment import Deployment

@@ -22,7 +22,7 @@ from enum import Enum, auto
 from os import environ
 from typing import Final
 
-from chaos.clusters.host.modules import module_command
+from chaos.clusters.local.modules import module_command
 from chaos.errors import ClusterError, SettingError
 
 REQUEST_BYTES_MAX: Final = 2048  # the limit of macOS for a datagram

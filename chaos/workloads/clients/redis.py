@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, cast
 
-from chaos.clusters.host.packages import has_redis
+from chaos.clusters.local.packages import has_redis
 from dynamo.core.ids import Address
 from dynamo.credentials import NO_LOGIN, CredentialOptions, find_credentials, read_login
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import pairwise, permutations
 
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 from dynamo.core.ids import Address
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import eventually, free_base_port

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 
 needs_redis = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
 

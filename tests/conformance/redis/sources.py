@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 from redis.crc import key_slot
 
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 from tests.conformance.redis.real_server import redis_server
 from tests.unit.commands.running import run
 from tests.unit.http.talk import serving

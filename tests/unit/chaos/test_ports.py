@@ -7,8 +7,8 @@ from itertools import pairwise
 
 import pytest
 
-from chaos.clusters.host import ports
-from chaos.clusters.host.ports import free_base_port, free_ports, is_port_free
+from chaos.clusters.local import ports
+from chaos.clusters.local.ports import free_base_port, free_ports, is_port_free
 from chaos.errors import MeshError
 
 
@@ -50,7 +50,7 @@ def test_another_process_is_given_other_ports_though_nobody_listens_on_ours():
     base_port = free_base_port(3)
     ours = {*free_ports(100), base_port, base_port + 1000}
     program = (
-        "from chaos.clusters.host.ports import *\n"
+        "from chaos.clusters.local.ports import *\n"
         "for _ in range(400): print(*free_ports(100), base := free_base_port(3), base + 1000)"
     )
     said = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)

@@ -10,7 +10,7 @@ from typing import cast
 import pytest
 
 from chaos.checkers.recordings.recording import Placement, Probe, Trial, load_recording, read_run
-from chaos.clusters.host import waiting
+from chaos.clusters.local import waiting
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.errors import ClusterError, RecordingError
 from chaos.experiments.catalogue.baseline import Baseline

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.waiting import wait_until
 from chaos.errors import MeshError
 from chaos.experiments.trial import sampling
 from chaos.experiments.trial.deployments.deployment import ProxiedDeployment

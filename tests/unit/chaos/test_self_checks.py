@@ -7,7 +7,7 @@ from itertools import repeat
 import pytest
 
 from chaos.checkers.recordings.recording import Probe
-from chaos.clusters.host import waiting
+from chaos.clusters.local import waiting
 from chaos.errors import ClusterError
 from chaos.experiments.trial import self_checks
 from chaos.experiments.trial.self_checks import probe_for_leaks

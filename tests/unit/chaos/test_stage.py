@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from chaos.checkers.recordings.recording import LATE, RecordedFault, TimeBounds
-from chaos.clusters.host import waiting
+from chaos.clusters.local import waiting
 from chaos.errors import ClusterError, NodeLost, SettingError
 from chaos.experiments.trial import context
 from chaos.experiments.trial.context import Traffic, TrialContext

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from chaos.clusters.host.ports import free_ports
+from chaos.clusters.local.ports import free_ports
 from dynamo.api.logins import ConnectionOrigin
 from dynamo.api.readiness import FrontEnd
 from dynamo.core.ids import Address, Bucket

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from chaos.clusters.host.cache import cache_directory
+from chaos.clusters.local.cache import cache_directory
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.clusters.proxies.toxiproxy.installers import (
     BINARY_NAME,

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
-from chaos.clusters.host.ports import HOST, free_ports
+from chaos.clusters.local.ports import HOST, free_ports
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.errors import MeshError
 from dynamo.core.ids import Address

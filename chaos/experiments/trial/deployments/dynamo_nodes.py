@@ -10,7 +10,7 @@ from typing import Final
 
 from chaos.checkers.recordings.modes import BUCKET_TYPES, Conflicts, N
 from chaos.checkers.recordings.recording import name_in_region, region_of
-from chaos.clusters.host.ports import HOST, free_base_port, free_ports
+from chaos.clusters.local.ports import HOST, free_base_port, free_ports
 from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.mesh import NodePorts, Route
 from chaos.clusters.real import disks

@@ -10,8 +10,8 @@ from typing import Final
 
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import region_of
-from chaos.clusters.host.ports import free_ports
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.ports import free_ports
+from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.proxies.mesh import Route
 from chaos.errors import ClusterError, SettingError
 from chaos.experiments.trial.deployments.deployment import Wiring

@@ -15,8 +15,8 @@ from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation
-from chaos.clusters.host.ports import HOST, free_ports
-from chaos.clusters.host.waiting import wait_until
+from chaos.clusters.local.ports import HOST, free_ports
+from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.observer import ObjectKey
 from chaos.clusters.proxies.mesh import NodePorts, Route
 from chaos.clusters.proxies.toxiproxy.server import EXIT_WITH_PARENT
