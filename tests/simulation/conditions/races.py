@@ -3,7 +3,8 @@
 While all running nodes reach each other and agree on who is up:
 
 winners     exactly one of the writes that name the same version succeeds
-increments  the key then has the winner's value, whatever the clocks say, and no sibling
+increments  the key then has the winner's value, whatever the clocks say, and no sibling. A sloppy
+            read may miss it while its hints wait, and then a read in the calm must show it.
 
 In any split that has lasted, a sloppy bucket with siblings takes them (`support/service.py`).
 """
@@ -15,7 +16,9 @@ from dynamo.core.ids import Key
 from tests.simulation.conditions.clients import with_bucket_types
 from tests.simulation.conditions.http_ports import HttpPorts, path_of
 from tests.simulation.features.clients import FeatureClients
+from tests.simulation.support.calm import TRIES_MAX
 from tests.simulation.support.checks import Outcome
+from tests.simulation.support.copies import hints
 from tests.simulation.support.service import ANY, REFILLED_S, SETTLED_S
 
 ALWAYS_WRITABLE = "race-anywhere"
@@ -43,7 +46,7 @@ class RaceClients(FeatureClients):
 
     def __init__(self, world, plan):
         super().__init__(world, plan)
-        self._ports = HttpPorts(world)
+        self._ports, self._hinted_winners = HttpPorts(world), {}
 
     async def run(self, until_s):
         await asyncio.gather(*(self.repeat(self.race_for_a_key, until_s, 0.6) for _ in range(2)))
@@ -58,7 +61,8 @@ class RaceClients(FeatureClients):
             bodies = [f"{number} by {racer}".encode() for racer in range(self.rng.randint(2, 4))]
             replies = await asyncio.gather(*(self._put(key, body, conditions) for body in bodies))
             winners = [body for body, one in zip(bodies, replies, strict=True) if one.status == 204]
-            read = await self._ports.ask(self._any_node(), "GET", f"{path_of(key)}?r={self._r()}")
+            is_hinted = bool(hints(self.world, key))
+            read = await self._read(key)
             if not (was_agreed and self._is_agreed(began_s)):
                 return
             statuses = [one.status for one in replies]
@@ -69,6 +73,9 @@ class RaceClients(FeatureClients):
                 self.broken("winners", key.key.decode(), evidence)
             if len(winners) != 1 or not is_certain or read.failure:
                 return
+            if read.body != winners[0] and is_hinted:
+                self._hinted_winners[key] = winners[0]
+                return
             if read.body != winners[0]:
                 self.broken("increments", key.key.decode(), f"{evidence}, and then {read}")
                 return
@@ -76,6 +83,21 @@ class RaceClients(FeatureClients):
             conditions = {"If-Match": read.headers["etag"]}
             if self.rng.random() < 0.5:
                 conditions["X-Riak-Vclock"] = read.headers["x-riak-vclock"]
+
+    async def judge(self):
+        for key, winner in self._hinted_winners.items():
+            if self.plan.has_losses and key.bucket_type.decode() == ALWAYS_WRITABLE:
+                continue  # what one node alone has acknowledged may go with its disk
+            for _ in range(TRIES_MAX):
+                if not (read := await self._read(key)).failure:
+                    break
+            if read.body != winner:
+                self.broken("increments", key.key.decode(), f"{winner} won; in the calm {read}")
+
+    async def _read(self, key):
+        """From so many nodes that it meets a write which one primary has acknowledged."""
+        r = min(3, sum(1 for _ in self.world.running()) or 1)
+        return await self._ports.ask(self._any_node(), "GET", f"{path_of(key)}?r={r}")
 
     async def _put(self, key, body, conditions):
         await asyncio.sleep(self.rng.choice([0.0, 10 ** self.rng.uniform(-4, -2)]))
@@ -89,10 +111,6 @@ class RaceClients(FeatureClients):
 
     def _any_node(self):
         return self.rng.choice([node.view.me for node in self.world.running()] or self.world.names)
-
-    def _r(self):
-        """So many that the read meets a write which one node has acknowledged."""
-        return min(3, sum(1 for _ in self.world.running()) or 1)
 
     def _is_agreed(self, since_s):
         """Whether each node has been sound or down for a while, and all know which."""
