@@ -178,13 +178,20 @@ def run(name: str, simulated: bool, **options: Unpack[_Options]) -> None:
 @click.option(
     "--light", is_flag=True, help="For a busy machine: half the load, and no trial without a fault."
 )
+@click.option(
+    "--rounds",
+    type=click.IntRange(1, 50),
+    default=1,
+    show_default=True,
+    help="Measure so many times, with other keys and requests. Four times as many halve the bars.",
+)
 @_simulated_option
 @_cluster_options
 def matrix(
-    faults: tuple[str, ...], light: bool, simulated: bool, **options: Unpack[_Options]
+    faults: tuple[str, ...], light: bool, rounds: int, simulated: bool, **options: Unpack[_Options]
 ) -> None:
     """Measure every mode under every fault, and draw the CAP map."""
-    chosen = Matrix(faults or FAULTS, light=light, calm=not (light or simulated))
+    chosen = Matrix(faults or FAULTS, light=light, calm=not (light or simulated), rounds=rounds)
     _perform("matrix", [chosen], options, simulated=simulated)
 
 

@@ -53,7 +53,8 @@ _BATCH_KEYS: Final = 5
 
 _VALUES: Final = ("siblings", "lww")
 WORKLOADS: Final[Mapping[str, tuple[str, ...]]] = {
-    **dict.fromkeys(("registers", "deletes", "batches"), _VALUES),
+    **dict.fromkeys(("registers", "deletes"), (*_VALUES, "consistent")),
+    "batches": _VALUES,
     **dict.fromkeys(("write-once", "lists", "long-lists"), ("siblings",)),
     "updates": ("counter", "set"),
     **dict.fromkeys(("sessions", "counters", "locks", "leases"), ("redis",)),
@@ -274,7 +275,8 @@ def _mistake_in_load(load: Load, quorum: Quorum) -> str:
     if quorum.conflicts not in allowed:
         return f"{name} needs conflicts = {_either(allowed)}"
     # These requests name no quorum, so they get that of their bucket type.
-    has_own_quorum = quorum.conflicts != "redis" and not load.workload.endswith("lists")
+    has_own_quorum = quorum.conflicts not in ("redis", "consistent")
+    has_own_quorum &= not load.workload.endswith("lists")
     if not has_own_quorum and replace(quorum.mode, conflicts=Conflicts.SIBLINGS) != STRICT:
         return f"{name} needs r = 2, w = 2 and sloppy = false, without n, pr, pw or token"
     if load.workload == "batches" and load.keys < _BATCH_KEYS:

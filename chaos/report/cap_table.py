@@ -54,7 +54,7 @@ COLUMNS: Final = (
         lambda dot: dot.lost_interval,
         "lost",
         "Acknowledged additions lost",
-        "missing from a set or counter in the end",
+        "missing from a set in the end",
         "lost the most acknowledged additions",
     ),
 )

@@ -20,6 +20,9 @@ class Conflicts(enum.StrEnum):
     LWW = "lww"
     """The last by the clocks of the nodes stays, the others are dropped."""
 
+    CONSISTENT = "consistent"
+    """There are none: a write must name the current value, and the key is linearizable."""
+
     COUNTER = "counter"
     SET = "set"
     """The keys are data types, which the store merges."""
@@ -75,7 +78,7 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def name(self) -> str:
         """As tables and charts show it, e.g. `strict 2/2` (R/W), `sloppy 1/1 lww`."""
-        if self.linearizable:
+        if self.linearizable or self.conflicts is Conflicts.CONSISTENT:
             return LINEARIZABLE_NAME
         quorum = f"{'sloppy' if self.sloppy else 'strict'} {self.r}/{self.w}"
         quorum += f" PR={self.pr}" if self.pr else ""
@@ -109,5 +112,6 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
+CONSISTENT: Final = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.CONSISTENT)
 SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
 SLOPPY_ONE: Final = ConsistencyMode(r=1, w=1, sloppy=True)

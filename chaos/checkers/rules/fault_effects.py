@@ -45,6 +45,7 @@ _SLOWER_S: Final = 0.0005
 _REQUESTS_MIN: Final = 10
 
 _CLOCK_SLACK_MS: Final = 10.0
+_CLOCK_NOISE_S: Final = 0.5
 
 _SIGNS_TOLD: Final = 3
 
@@ -345,6 +346,16 @@ class _Stamp(NamedTuple):
     doubt_ms: float
 
 
+def _clock_reported(window: _Window) -> Numbers:
+    """The node itself measured that its clock is off from the cluster's time."""
+    for sample in window.samples:
+        for node in sorted(window.nodes):
+            offset_s = sample.nodes.get(node, {}).get("clock_offset_seconds", 0.0)
+            if abs(offset_s) > _CLOCK_NOISE_S:
+                return {f"clock_offset_of_{node}_s": offset_s}
+    return {}
+
+
 def _clock_differs(window: _Window) -> Numbers:
     """Values written through the node have timestamps that are off from the others."""
     trial = window.scene.trial
@@ -407,5 +418,5 @@ _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     "pause": (_taken_for_down, _failed_more, _in_trouble, _kept_waiting),
     "wipe": (_refilled, _new_disk_known),
     "full": (_refused,),
-    "clock": (_clock_differs,),
+    "clock": (_clock_differs, _clock_reported),
 }

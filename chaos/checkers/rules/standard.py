@@ -8,6 +8,7 @@ from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules import (
     commands,
+    consistent_buckets,
     convergence,
     copies,
     datatypes,
@@ -48,6 +49,7 @@ def check_standard_rules(
         select_conflicts(trial, Conflicts.SIBLINGS, Conflicts.LWW),
         redis_clients.select_redis_keys(trial),
     )
+    consistent = select_conflicts(trial, Conflicts.CONSISTENT)
     timed = {op.bucket for op in trial.operations if op.workload == RIVAL_TTLS}
     computed = drop_buckets(select_conflicts(trial, Conflicts.COUNTER, Conflicts.SET), timed)
     intersecting = quorum_intersection.intersecting_modes(plain)
@@ -61,6 +63,7 @@ def check_standard_rules(
         (last_write_wins.check, plain, Conflicts.LWW in conflicts),
         (redis_clients.check, redis, redis.operations),
         (commands.check, trial, any(mode.linearizable for mode in modes)),
+        (consistent_buckets.check, consistent, consistent.operations),
         (expiry.check_leases, redis, any(op.workload == "leases" for op in redis.operations)),
         (datatypes.check, computed, computed.operations),
         (expiry.check_longest_ttl, trial, timed),

@@ -38,7 +38,8 @@ def choose_finder(
 ) -> MissedWriteFinder:
     """The rule for the key of these operations. Without a known mode, it keeps siblings."""
     conflicts = {mode.name: mode.conflicts for mode in modes}
-    if any(conflicts.get(op.mode) in (Conflicts.LWW, Conflicts.REDIS) for op in operations):
+    keep_one = Conflicts.LWW, Conflicts.REDIS, Conflicts.CONSISTENT
+    if any(conflicts.get(op.mode) in keep_one for op in operations):
         return LastWriteFinder(operations)
     return SiblingsFinder(operations)
 

@@ -103,6 +103,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     LinearizableExperiment(),
     TokenBucketCalls(),
     SickNode(),
+    _from_file("E47", "consistent"),
     Matrix(),
 )
 

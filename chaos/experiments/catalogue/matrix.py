@@ -3,26 +3,24 @@
 Unanswered requests and stale reads are counted on registers (keys that each write overwrites), once
 for each quorum setting, since conflict resolution does not affect them. Lost writes are counted on
 sets that clients add to, because overwriting a register is intended and is not a loss.
-The linearizable Redis database uses strings and counters instead.
 """
 
 import dataclasses
+from collections import defaultdict
 from collections.abc import Hashable, Iterator, Mapping, Sequence
-from functools import partial
+from itertools import groupby
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from chaos.checkers.findings import CapDot, Findings, Interval, observe
 from chaos.checkers.outcomes import RuleOutcome
-from chaos.checkers.recordings.commands import RedisCommand
-from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.modes import CONSISTENT, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.recordings.windows import TAIL_S, detected_window, fault_free_window
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.checkers.rules.staleness import check_reads
 from chaos.checkers.support.uncertainty import Proportion, estimate_proportion
-from chaos.clusters.local.packages import has_redis
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements import additions
@@ -32,11 +30,9 @@ from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind, preferred
 from chaos.faults.schedule import after_detection
 from chaos.report.cap_table import QUIET as NO_FAULT
-from chaos.workloads.commands import NumberCommands
-from chaos.workloads.redis_clients import LINEARIZABLE
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
-from chaos.workloads.workload import PRELOAD, Workload
+from chaos.workloads.workload import PRELOAD
 
 MODES: Final = tuple(
     ConsistencyMode(r=r, w=w, sloppy=sloppy, conflicts=conflicts, pr=primaries, pw=primaries)
@@ -55,7 +51,10 @@ MODES: Final = tuple(
 
 REGISTERS, SETS = "registers", "set-add"
 STRINGS, COUNTERS = "strings", "increments"
-_PLAIN, _ADDING = (RedisCommand.GET, RedisCommand.SET), (RedisCommand.INCR,)
+"""The workloads of the row *linearizable* in recordings up to 0.5.0, which used Redis."""
+
+_Case = tuple[Hashable, bool]
+"""A key, and whether a request of it met the cost that is counted."""
 
 CALM: Final = "calm"
 """The trial without a fault."""
@@ -107,66 +106,56 @@ _SLOW_HEARTBEATS: Final = {"heartbeat_interval_s": 0.4, "gossip_interval_s": 0.4
 slower to suspect each other when the machine is busy."""
 
 
-def _load(size: _Size, seed: int) -> tuple[LoadSpec, ...]:
+def _load(size: _Size, seed: str) -> tuple[LoadSpec, ...]:
     """Every mode gets the same requests, at the same instants, for keys in the same partitions."""
-
-    def flows(
-        modes: Sequence[ConsistencyMode],
-        workload: type[Workload],
-        keys: int,
-        draws: str,
-        **options: object,
-    ) -> tuple[LoadSpec, ...]:
-        made = in_each(modes, workload, _KEY_RATE_HZ * keys, at_random=True, keys=keys, **options)
-        return tuple(dataclasses.replace(flow, seed=f"{seed} {draws}") for flow in made)
-
     with_siblings = [mode for mode in MODES if mode.conflicts is Conflicts.SIBLINGS]
-    ordered = partial(flows, [LINEARIZABLE] if has_redis() else [], NumberCommands)
-    return (
-        *flows(with_siblings, Registers, size.registers, REGISTERS, name=REGISTERS),
-        *flows(MODES, SetAdd, size.sets, SETS, name=SETS),
-        *ordered(size.registers, REGISTERS, name=STRINGS, database=0, verbs=_PLAIN),
-        *ordered(size.sets, SETS, name=COUNTERS, database=1, verbs=_ADDING),
+    return tuple(
+        dataclasses.replace(flow, seed=f"{seed} {name}")
+        for modes, workload, name, keys in (
+            (with_siblings, Registers, REGISTERS, size.registers),
+            (MODES, SetAdd, SETS, size.sets),
+        )
+        for flow in in_each(
+            [*modes, CONSISTENT], workload, _KEY_RATE_HZ * keys, at_random=True, keys=keys
+        )
     )
 
 
-LOAD: Final = _load(_FULL, 0)
-
-
-def measure_costs(trial: Trial, fault: str) -> Iterator[CapDot]:
-    """What each mode cost once the fault was detected; additions count in the whole trial.
+def measure_costs(trials: Sequence[Trial], fault: str) -> Iterator[CapDot]:
+    """What each mode cost in these trials once the fault was detected; additions count throughout.
 
     So that modes compare, a read that only lacks a concurrent sibling is not stale here.
     """
-    known = detected_window(trial) or fault_free_window(trial)
-    window = known._replace(until_s=known.until_s - TAIL_S)
-    registers = [
-        op
-        for op in window.select(select_workloads(trial, REGISTERS, STRINGS))
-        if op.note != PRELOAD
-    ]
-    checks = check_reads(trial.operations, trial.head.modes, alike=True)
-    is_stale = {read.operation: read.is_stale for read in checks}
-    for mode in trial.head.modes:
-        name, added = mode.name, list(_additions(trial, mode))
-        lost, asked = estimate_proportion(added), [op for op in registers if op.mode == name]
-        unavailable = estimate_proportion((op.key, not op.is_answered) for op in asked)
-        stale = estimate_proportion(
-            (op.key, is_stale[op.index]) for op in asked if op.index in is_stale
-        )
+    unanswered, stale, lost = (defaultdict[str, list[_Case]](list) for _ in range(3))
+    for number, trial in enumerate(trials):
+        known = detected_window(trial) or fault_free_window(trial)
+        window = known._replace(until_s=known.until_s - TAIL_S)
+        checks = check_reads(trial.operations, trial.head.modes, alike=True)
+        is_stale = {read.operation: read.is_stale for read in checks}
+        for op in window.select(select_workloads(trial, REGISTERS, STRINGS)):
+            if op.note != PRELOAD:
+                unanswered[op.mode].append(((number, op.key), not op.is_answered))
+            if op.index in is_stale:
+                stale[op.mode].append(((number, op.key), is_stale[op.index]))
+        for mode in trial.head.modes:
+            lost[mode.name] += [((number, key), hit) for key, hit in _additions(trial, mode)]
+    for mode in trials[0].head.modes:
+        asked, added = unanswered[mode.name], lost[mode.name]
+        refusals, losses = estimate_proportion(asked), estimate_proportion(added)
+        staleness = estimate_proportion(stale[mode.name])
         if asked or added:
             yield CapDot(
-                mode=name,
+                mode=mode.name,
                 fault=fault,
-                unavailable=unavailable.percent if asked else None,
-                stale=stale.percent if asked else None,
-                lost=lost.percent,
+                unavailable=refusals.percent if asked else None,
+                stale=staleness.percent if asked else None,
+                lost=losses.percent,
                 requests=len(asked),
-                keys=len({op.key for op in asked}),
+                keys=len({key for key, _ in asked}),
                 additions=len(added),
-                unavailable_interval=unavailable.interval if asked else None,
-                stale_interval=_interval(stale, is_promised=mode.overlaps) if asked else None,
-                lost_interval=_interval(lost, is_promised=mode.conflicts is not Conflicts.LWW),
+                unavailable_interval=refusals.interval if asked else None,
+                stale_interval=_interval(staleness, is_promised=mode.overlaps) if asked else None,
+                lost_interval=_interval(losses, is_promised=mode.conflicts is not Conflicts.LWW),
             )
 
 
@@ -175,7 +164,7 @@ def _interval(share: Proportion, *, is_promised: bool) -> Interval | None:
     return None if is_promised and not share.percent else share.interval
 
 
-def _additions(trial: Trial, mode: ConsistencyMode) -> Iterator[tuple[Hashable, bool]]:
+def _additions(trial: Trial, mode: ConsistencyMode) -> Iterator[_Case]:
     """Yield (set or counter, whether lost) for each acknowledged set addition or increment."""
     if not mode.linearizable:
         for number, one in enumerate(additions.set_outcomes(select_workloads(trial, SETS), mode)):
@@ -221,7 +210,7 @@ class Matrix(Experiment):
     )
     must_hold = (
         "Modes that keep siblings lose no acknowledged addition under any fault. Strict reads with"
-        " R + W > N are never stale. The commands of the linearizable database have one order."
+        " R + W > N are never stale. The keys of the consistent bucket are linearizable."
     )
     meets = (SIBLINGS, HINT, UNMET)
     predicted = (
@@ -232,9 +221,18 @@ class Matrix(Experiment):
     safety = (check_set_additions,)
 
     def __init__(
-        self, faults: Sequence[str] = FAULTS, *, light: bool = False, calm: bool = True
+        self,
+        faults: Sequence[str] = FAULTS,
+        *,
+        light: bool = False,
+        calm: bool = True,
+        rounds: int = 1,
     ) -> None:
-        """Plan a trial per fault. `light` uses half the keys; `calm` adds a fault-free trial."""
+        """Plan `rounds` trials for each fault, each with other keys and requests.
+
+        `light` uses half the keys, and `calm` adds trials without a fault.
+        """
+        self._rounds = rounds
         self._has_fault_free_trial = calm
         self._is_light = light
         self._faults = tuple(fault for fault in FAULTS if fault in faults)
@@ -242,17 +240,23 @@ class Matrix(Experiment):
     @property
     def command(self) -> str:
         chosen = "" if self._faults == FAULTS else "".join(f" --fault {f}" for f in self._faults)
+        chosen += f" --rounds {self._rounds}" * (self._rounds > 1)
         return f"dynamo chaos matrix{chosen}{' --light' * self._is_light}"
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         kind = CutKind(preferred(cuts))  # all of them would be three matrices
         names = (CALM, *self._faults) if self._has_fault_free_trial else self._faults
-        load = _load(_LIGHT if self._is_light else _FULL, seed)
-        return tuple(_plan(name, SCENARIOS[name], kind, load) for name in names)
+        size = _LIGHT if self._is_light else _FULL
+        return tuple(
+            _plan(name + suffix, SCENARIOS[name], kind, _load(size, f"{seed}{suffix}"))
+            for name in names
+            for suffix in ("", *(f"-{number + 1}" for number in range(1, self._rounds)))
+        )
 
     def conclude(self, recording: Recording) -> Findings:
         trials = recording.trials
-        dots = tuple(dot for one in trials for dot in measure_costs(one, SCENARIOS[one.name].title))
+        by_fault = groupby(trials, lambda trial: SCENARIOS[trial.name.partition("-")[0]].title)
+        dots = tuple(dot for title, own in by_fault for dot in measure_costs([*own], title))
         answered = check_predicted_availability(
             [select_workloads(trial, REGISTERS) for trial in trials]
         )

@@ -45,7 +45,8 @@ def set_outcomes(trial: Trial, mode: ConsistencyMode) -> list[SetOutcome]:
 def check_additions(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
     """Every acknowledged addition to a set with siblings is in the union of its final values."""
     operations = {op.index: op for op in trial.operations}
-    modes = [mode for mode in trial.head.modes if mode.conflicts is Conflicts.SIBLINGS]
+    promised = Conflicts.SIBLINGS, Conflicts.CONSISTENT
+    modes = [mode for mode in trial.head.modes if mode.conflicts in promised]
     found = [one for mode in modes for one in set_outcomes(trial, mode)]
     added = sum(len(one.acknowledged) for one in found)
     breaches = [

@@ -9,10 +9,11 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions import availability as predictions
 from chaos.checkers.predictions.availability import READ, WRITE, Reaches
 from chaos.checkers.recordings import windows
-from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.arrivals import OVERFULL
+from chaos.checkers.support.objects import select_conflicts
 from chaos.report.times import percent_answered, quantile
 from chaos.workloads.workload import PRELOAD
 from dynamo.core.reports.wording import pluralize
@@ -80,8 +81,12 @@ def check_predicted_availability(
     trials: Sequence[Trial], *, tail_s: float = windows.TAIL_S
 ) -> Findings:
     """Compares the requests answered during a fault with what the keys' placement allows."""
+    # Another node than the one that is asked coordinates the reads of a consistent bucket.
+    trials = [select_conflicts(one, *{*Conflicts} - {Conflicts.CONSISTENT}) for one in trials]
     rows = measure_availability(trials, tail_s=tail_s)
-    rules = [check_all_sides_asked(trial, rows) for trial in trials if trial.head.faults]
+    rules = [
+        check_all_sides_asked(one, rows) for one in trials if one.head.faults and one.operations
+    ]
     return collect_findings([observe("{availability}"), *rules, *rows])
 
 

@@ -149,6 +149,7 @@ KEPT: Final = frozenset(
         "http_shed_total",
         "commits_total",
         "commits_failed_total",
+        "clock_offset_seconds",
         "placement_epoch",
         "region_lag_seconds",
     }

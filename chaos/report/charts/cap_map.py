@@ -57,7 +57,7 @@ class _Mark(NamedTuple):
 
 _SIBLINGS: Final = _Mark("keeps both writes (siblings)", "o", style.OK, -0.21)
 _LAST_WRITE: Final = _Mark("keeps the last one (lww)", "D", style.LOST, 0.21)
-_ORDERED: Final = _Mark("orders them (Redis keys)", "s", style.INK, 0)
+_ORDERED: Final = _Mark("lets one win (consistent)", "s", style.INK, 0)
 
 
 def draw_cap_map(dots: Sequence[CapDot]) -> Chart | None:

@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from chaos.checkers.recordings.modes import BUCKET_TYPES, Conflicts, N
+from chaos.checkers.recordings.modes import BUCKET_TYPES, CONSISTENT, Conflicts, N
 from chaos.checkers.recordings.recording import name_in_region, region_of
 from chaos.clusters.local.ports import HOST, free_base_port, free_ports
 from chaos.clusters.observer import Observer
@@ -140,8 +140,10 @@ class DynamoNodes(ProxiedDeployment):
 
 def settings_of(plan: TrialPlan) -> Settings:
     """The settings that all nodes of a trial share. Raises `SettingError` if they are invalid."""
-    # Only where they are used: a type with one replica forbids replacing a dead node.
+    # Only where they are used: a type with one replica forbids replacing a dead node, and the
+    # older releases that `--node-command` may start have no consistent buckets.
     few = {m.bucket_type: {"allow_mult": True, "n_val": m.n} for m in plan.modes if m.n != N}
+    few |= {m.bucket_type: {"consistent": True} for m in plan.modes if m == CONSISTENT}
     cluster = {**CLUSTER, "bucket_types": BUCKET_TYPES | few, **plan.cluster}
     try:
         return Settings(

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.modes import CONSISTENT, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, HeldValue, Operation, Outcome, Trial
 from chaos.checkers.recordings.values import TaggedValue
 from chaos.experiments.catalogue.matrix import (
@@ -17,7 +17,6 @@ from chaos.experiments.catalogue.matrix import (
     check_set_additions,
     measure_costs,
 )
-from chaos.workloads.redis_clients import LINEARIZABLE
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault, marks
 from tests.unit.chaos.experiments.recordings import recording
 
@@ -81,7 +80,7 @@ def test_lost_additions_are_counted(
     trial = sets(*left, mode=mode)
     asked = of_workload(sets(*left, mode=mode), REGISTERS).operations[:1]
     both = msgspec.structs.replace(trial, operations=(*trial.operations, renumbered(asked[0], 4)))
-    [cost] = [one for one in measure_costs(both, NO_FAULT) if one.mode == mode.name]
+    [cost] = [one for one in measure_costs([both], NO_FAULT) if one.mode == mode.name]
     assert cost.lost == 50 * lost
 
 
@@ -109,7 +108,7 @@ def registers(mode: ConsistencyMode, *, stale: bool) -> Trial:
 
 
 def test_what_is_stale_and_unanswered_is_counted_while_the_fault_is_known() -> None:
-    [cost] = measure_costs(registers(SLOPPY, stale=True), "split")
+    [cost] = measure_costs([registers(SLOPPY, stale=True)], "split")
     assert (cost.requests, cost.unavailable) == (4, 50.0)
     assert (cost.mode, cost.fault, cost.stale) == ("sloppy 1/1", "split", 100.0)
 
@@ -117,7 +116,7 @@ def test_what_is_stale_and_unanswered_is_counted_while_the_fault_is_known() -> N
 def test_the_matrix_is_every_mode_under_every_fault() -> None:
     trials = Matrix().plan_trials(("refuse", "drop", "stall"), 1)
     assert [trial.name for trial in trials] == list(SCENARIOS)
-    assert all(set(trial.modes) == {*MODES, LINEARIZABLE} for trial in trials)
+    assert all(set(trial.modes) == {*MODES, CONSISTENT} for trial in trials)
     assert {trial.cut for trial in trials} == {"", "drop"}
     assert len({mode.name for mode in MODES if mode.conflicts is Conflicts.LWW}) == len(MODES) / 2
 
@@ -133,9 +132,9 @@ def test_all_rows_have_their_keys_in_the_same_partitions_which_the_seed_draws() 
 
 
 def test_only_a_promised_zero_has_no_interval() -> None:
-    [loose] = measure_costs(registers(SLOPPY, stale=False), "split")
-    [strict] = measure_costs(registers(SIBLINGS, stale=False), "split")
-    [broken] = measure_costs(registers(SIBLINGS, stale=True), "split")
+    [loose] = measure_costs([registers(SLOPPY, stale=False)], "split")
+    [strict] = measure_costs([registers(SIBLINGS, stale=False)], "split")
+    [broken] = measure_costs([registers(SIBLINGS, stale=True)], "split")
     assert (loose.stale, strict.stale, broken.stale) == (0, 0, 100)
     assert [bool(dot.stale_interval) for dot in (loose, strict, broken)] == [True, False, True]
 
@@ -158,3 +157,11 @@ def test_the_matrix_concludes_from_the_trials_that_there_are() -> None:
     assert [dot.fault for dot in findings.cap] == ["split 2 | 3"]
     assert [(dot.mode, dot.stale) for dot in findings.cap] == [("sloppy 1/1", 100)]
     assert [one.template for one in findings.observations] == ["{cap}"]
+
+
+def test_rounds_have_other_keys_and_narrow_the_intervals():
+    first, second = Matrix(["split"], calm=False, rounds=2).trials(["drop"], 1)
+    assert first.load[0].make().keys != second.load[0].make().keys
+    [one], [four] = (measure_costs([registers(SLOPPY, stale=False)] * n, "split") for n in (1, 4))
+    assert (four.requests, four.keys) == (4 * one.requests, 4 * one.keys)
+    assert four.stale_interval[1] < one.stale_interval[1]
