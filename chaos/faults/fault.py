@@ -134,7 +134,9 @@ class Fault:
     @property
     def has_no_effect(self) -> bool:
         """Whether it is a delay or a clock offset of 0, which only overrides an earlier one."""
-        return self.kind in ("delay", "clock") and not (self.delay_ms or self.offset_s)
+        defaults = KINDS[self.kind].options
+        needs_amount = defaults.get("delay_ms") or "offset_s" in defaults
+        return bool(needs_amount) and not (self.delay_ms or self.offset_s)
 
     @property
     def nodes(self) -> Group:
