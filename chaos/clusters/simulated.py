@@ -122,6 +122,8 @@ class SimulatedCluster(Cluster):
     def _set_disk(self, node: str, faults: NodeFaults) -> None:
         machine = self._machine(node)
         machine.disk.full = "fill-disk" in faults
+        delay_s = faults["slow-disk"].delay_ms / 1000 if "slow-disk" in faults else 0.0
+        machine.stall_s = lambda: delay_s
 
     async def _wipe(self, node: str) -> None:
         self._world.wipe(node)

@@ -219,6 +219,14 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         "{disks_are} full",
         recorded_as="full",
     ),
+    "slow-disk": FaultKind(
+        Scope.DISK,
+        "slow-disk n1 --ms 200",
+        "Make each durable write of nodes take longer.",
+        "{disks_are} slower by {delay_ms} ms for each write",
+        recorded_as="latency",
+        options={"delay_ms": DELAY_MS_DEFAULT},
+    ),
     "old-disk": FaultKind(
         Scope.DISK,
         "old-disk n1",

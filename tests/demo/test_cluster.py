@@ -3,6 +3,7 @@
 import asyncio
 import re
 import socket
+import time
 from contextlib import suppress
 from urllib.parse import urlsplit
 
@@ -136,3 +137,29 @@ async def test_the_class_serves_without_pytest_and_refuses_what_has_no_effect():
             with pytest.raises(SettingError):
                 cluster.fault(mistake)
     assert is_refused(url)
+
+
+def test_disks_become_full_and_slow_at_once_and_recover(dynamo_cluster):
+    with dynamo_cluster.sync_client("n1") as client:
+        notes = client.bucket("notes")
+        with dynamo_cluster.slow_disk(ALL, delay_ms=300):
+            began_s = time.monotonic()
+            notes.put("a", b"slow")
+            assert time.monotonic() - began_s >= 0.3
+        with dynamo_cluster.fill_disk(ALL), pytest.raises(DynamoError, match=r"room|space"):
+            notes.put("a", b"refused")
+        assert notes.get("a").value == b"slow"
+        notes.put("b", b"stored")
+
+
+@pytest.mark.parametrize("words", ["wipe n2", "old-disk n2"])
+def test_a_lost_disk_is_empty_and_is_refilled(dynamo_cluster, words):
+    with dynamo_cluster.sync_client("n1") as client:
+        for number in range(20):
+            client.bucket("notes").put(f"k{number}", b"x", pw=3)
+        with dynamo_cluster.fault(words):
+            client.bucket("notes").put("later", b"x")
+        dynamo_cluster.recover()
+    with dynamo_cluster.sync_client("n2") as client:
+        stats = client.stats()
+    assert stats["move_keys_copied_total"] + stats["exchange_keys_pulled_total"] > 3

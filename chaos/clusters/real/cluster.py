@@ -105,7 +105,8 @@ class RealCluster(Cluster):
         if any(fault.scope is Scope.DISK for fault in faults.values()):
             self._with_disk_faults.add(node)
         if node in self._with_disk_faults:
-            disks.set_faults(self._node(node), is_full="fill-disk" in faults)
+            delay_ms = faults["slow-disk"].delay_ms if "slow-disk" in faults else 0
+            disks.set_faults(self._node(node), is_full="fill-disk" in faults, delay_ms=delay_ms)
 
     async def _wipe(self, node: str) -> None:
         try:

@@ -26,17 +26,18 @@ def data_dir(process: NodeProcess) -> Path:
     return process.settings_path.parent / process.config.data_dir
 
 
-def set_faults(process: NodeProcess, *, is_full: bool) -> None:
+def set_faults(process: NodeProcess, *, is_full: bool, delay_ms: int = 0) -> None:
     """Break the disk of a running node, or mend it.
 
-    A full disk is two things. `faulty_disk.py` refuses the writes of the log at once, in the nodes
-    that the lab starts itself. On Linux, a limit on the size of files also refuses what LMDB
-    writes, in any node, but only behind the first kilobytes of a file.
+    `faulty_disk.py` does that in the nodes that the lab starts itself. For those of another
+    `--node-command`, a full disk is a limit on the size of their files. That needs Linux, and
+    spares the first kilobytes of each file.
     """
     path = process.settings_path.with_name(faulty_disk.FILE_NAME)
-    with suppress(FileNotFoundError), path.open("r+b") as file:
-        file.write(faulty_disk.LAYOUT.pack(is_full))
-    if sys.platform == "linux" and process.pid is not None:
+    if path.exists():
+        with path.open("r+b") as file:
+            file.write(faulty_disk.LAYOUT.pack(is_full, delay_ms))
+    elif sys.platform == "linux" and process.pid is not None:
         soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
         limit_bytes = process.log_path.stat().st_size + _LOG_ROOM_BYTES if is_full else soft
         with suppress(ProcessLookupError):

@@ -1,8 +1,8 @@
 """Runs a node whose disk the lab can break while it runs: `faulty_disk serve --config FILE`.
 
-The node writes its log, and so each change, with `os.pwrite`. That function is wrapped, and looks
-at a few bytes that the lab sets in a mapped file. So a sound disk costs no further system call, and
-the store has no switch for faults.
+A node writes its log with `os.pwrite`, and its store in LMDB's transactions. Both are wrapped, and
+look at a few bytes that the lab sets in a mapped file. So a sound disk costs no further system
+call, and the store has no switch for faults.
 """
 
 import errno
@@ -10,33 +10,66 @@ import mmap
 import os
 import struct
 import sys
+import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+
+import lmdb
 
 FILE_NAME: Final = "disk-faults"
 """Beside the node's settings."""
 
-LAYOUT: Final = struct.Struct("<?")
-"""Whether the disk is full."""
+LAYOUT: Final = struct.Struct("<?H")
+"""Whether the disk is full, and how many milliseconds each write takes longer."""
+
+
+class _FaultyEnvironment:
+    """An LMDB environment that asks `has_space` before each transaction that writes."""
+
+    def __init__(self, environment: lmdb.Environment, has_space: Callable[[], bool]) -> None:
+        self._environment, self._has_space = environment, has_space
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._environment, name)
+
+    def __enter__(self) -> object:
+        return self._environment
+
+    def __exit__(self, *_: object) -> None:
+        self._environment.close()
+
+    def begin(self, *table: object, **options: Any) -> object:  # noqa: ANN401  passed on
+        if options.get("write") and not self._has_space():
+            raise lmdb.MapFullError(os.strerror(errno.ENOSPC))
+        return self._environment.begin(*table, **options)
 
 
 def run_node(arguments: list[str]) -> None:
-    """Run the command `dynamo` with these arguments, on a sound disk."""
+    """Run the command `dynamo` with these arguments, on a disk that is sound at first."""
     from dynamo.cli import main
 
     path = Path(arguments[arguments.index("--config") + 1]).with_name(FILE_NAME)
     path.write_bytes(bytes(LAYOUT.size))
     with path.open("rb") as file:
         faults = mmap.mmap(file.fileno(), LAYOUT.size, access=mmap.ACCESS_READ)
-    pwrite = os.pwrite
+    pwrite, open_lmdb = os.pwrite, lmdb.open
+
+    def has_space() -> bool:
+        is_full, delay_ms = LAYOUT.unpack(faults)
+        if delay_ms:
+            time.sleep(delay_ms / 1000)
+        return not is_full
 
     def faulty_pwrite(descriptor: int, data: bytes, offset: int) -> int:
-        (is_full,) = LAYOUT.unpack(faults)
-        if is_full:
+        if not has_space():
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return pwrite(descriptor, data, offset)
 
-    os.pwrite = faulty_pwrite  # type: ignore[assignment]
+    def faulty_open(path: str, **options: Any) -> object:  # noqa: ANN401  passed on as they are
+        return _FaultyEnvironment(open_lmdb(path, **options), has_space)
+
+    os.pwrite, lmdb.open = faulty_pwrite, faulty_open  # type: ignore[assignment]
     main(arguments, prog_name="dynamo")
 
 

@@ -262,3 +262,44 @@ def test_state_that_a_test_keeps_between_runs_is_not_blamed_on_a_fault():
     finding = search.examine(search.first_failure())
     assert not finding.run.case.faults
     assert WHY_RUNS_DIFFER in " ".join(failure_report(finding, search.tally, "test").split())
+
+
+def test_disks_become_full_slow_and_empty():
+    everywhere = "n1,n2,n3,n4,n5"
+
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            notes, clock_s = client.bucket("notes", codec=TEXT), asyncio.get_running_loop().time
+            async with cluster.fill_disk(everywhere):
+                with pytest.raises(DynamoError, match=r"room|space"):
+                    await notes.put("a", "refused")
+            async with cluster.slow_disk(everywhere, delay_ms=300):
+                began_s = clock_s()
+                await notes.put("a", "slow")
+                assert 0.3 <= clock_s() - began_s < 1
+            for words in ("wipe n2", "old-disk n3", "power-cut n4"):
+                async with cluster.fault(words):
+                    await notes.put("b", words)
+                await cluster.recover()
+            assert (await notes.get("a", pr=3)).value == "slow"
+            with pytest.raises(SettingError, match="real nodes"):
+                cluster.tear("n1")
+
+    passes(test)
+
+
+@pytest.mark.parametrize("kind", ["fill-disk", "slow-disk", "wipe", "old-disk", "power-cut"])
+def test_a_search_draws_the_faults_of_disks_that_it_is_asked_for(kind):
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+
+            async def work():
+                with suppress(DynamoError):
+                    await client.bucket("notes").put("a", b"x")
+
+            await cluster.under_faults(work())
+            assert not cluster._timeline.intervals
+
+    failed = search_of(test, faults=[kind], seeds=1).first_failure()
+    assert [one.fault.kind for one in failed.case.faults] == [kind]
+    assert isinstance(failed.error, AssertionError)

@@ -85,6 +85,7 @@ def test_every_verb_has_an_effect_that_the_lab_sees(tmp_path):
     clients = crew(SIDES)
     words = "clock n1 +30", "lose-replies n2", "delay n3", "pause n4", "kill n5", "cut n1 n2"
     words += "fill-disk n1", "power-cut n2", "ring n1,n2,n3,n4,n5", "reset-links n4", "wipe n3"
+    words += ("slow-disk n1,n2",)
     plan = TrialPlan(
         name="all",
         title="all",

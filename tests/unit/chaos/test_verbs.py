@@ -46,6 +46,7 @@ FORMS = [
     ("power-cut n1,n2", 'power_cut("n1,n2")', "n1 and n2 are without power"),
     ("wipe n1", 'wipe("n1")', "its disk is wiped"),
     ("fill-disk n1,n2", 'fill_disk("n1,n2")', "the disks of n1 and n2 are full"),
+    ("slow-disk n1 --ms 50", 'slow_disk("n1", delay_ms=50)', "50 ms"),
     ("old-disk n1", 'old_disk("n1")', "rolled back"),
 ]
 

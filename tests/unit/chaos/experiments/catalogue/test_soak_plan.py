@@ -110,7 +110,8 @@ def test_settings_are_some_that_nodes_take(seed: int) -> None:
 def test_in_time_everything_is_drawn() -> None:
     rounds = rounds_of(range(100))
     faults = faults_of(rounds)
-    never = {"split", "lose-replies", "power-cut"}  # a `cut` and a `reset-links` do the first two
+    # a `cut` and a `reset-links` do the first two
+    never = {"split", "lose-replies", "power-cut", "slow-disk"}
     assert {each.fault.kind for each in faults} == KINDS.keys() - never
     assert any(drawn.load_pauses_s for drawn in rounds)
     assert {each.trigger for each in faults} == set(KillTrigger)
