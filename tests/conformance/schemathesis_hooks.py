@@ -13,7 +13,7 @@ from jsonschema_rs import validator_for
 from schemathesis import Case, CheckContext, HookContext, Response
 
 NAMES = {
-    "bucket_type": ["default", "multi", "lww", "every"],
+    "bucket_type": ["default", "multi", "lww", "every", "ordered"],
     "bucket": ["carts", "a b", "ünï/cödé"],
     "key": ["alice", "bob", "%"],
 }
