@@ -148,7 +148,7 @@ def test_disks_become_full_and_slow_at_once_and_recover(dynamo_cluster):
             assert time.monotonic() - began_s >= 0.3
         with dynamo_cluster.fill_disk(ALL), pytest.raises(DynamoError, match=r"room|space"):
             notes.put("a", b"refused")
-        assert notes.get("a").value == b"slow"
+        assert notes.get("a").value.body == b"slow"
         notes.put("b", b"stored")
 
 
