@@ -1,6 +1,6 @@
 """An experiment: a claim, the trials that test it, and what follows from their recording.
 
-`perform` breaks a real cluster and leaves a recording. `conclude` is a pure function of that
+`run_trial` breaks a real cluster and leaves a recording. `conclude` is a pure function of that
 recording, so a report can be made again, and a conclusion can be tested without a cluster.
 """
 
@@ -34,7 +34,7 @@ class Experiment(ABC):
     """One experiment; each has a file in `catalogue/` and an entry in its `index.py`.
 
     Most experiments are declarative: trials with load and faults, and expectations. An experiment
-    overrides `perform` with a script only if it must react to what it observes.
+    overrides `run_trial` with a script only if it must react to what it observes.
 
     Attributes:
         id: its number, e.g. `E1`.
@@ -81,7 +81,7 @@ class Experiment(ABC):
         experiment may ignore them.
         """
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         """Run the load and the faults of one trial; the caller starts and ends the cluster."""
         await play(stage)
 

@@ -28,7 +28,7 @@ class CostColumn(NamedTuple):
     interval_of: Callable[[CapDot], Interval | None]
     name: str
     heading: str
-    meaning: str
+    subtitle: str
     description: str
 
 

@@ -23,7 +23,7 @@ class BlindWrites(Workload):
         super().__init__(name, mode, keys=keys)
         self._unsettled: dict[tuple[str, str], int] = {}
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key = rng.choice(self.keys)
         whose = (client.side, key)
         # Counted when it is sent, because a write that fails may be stored anyway.

@@ -29,7 +29,7 @@ class ManyWrites(Workload):
             keys = self.keys[first:] + self.keys[:first]
             await self._preload(assign_writers(keys, clients), returning=False)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key, replaces = rng.choice(self.keys), rng.random() < 0.5
         reply = await self._get(client, key, rng, intended_s)
         if reply.is_ok and replaces:

@@ -30,7 +30,7 @@ class ShoppingCarts(Workload):
         self._remove_fraction = remove_fraction
         self._items = count(1)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key, wants_less = rng.choice(self.keys), rng.random() < self._remove_fraction
         reply = await self._get(client, key, rng, intended_s)
         if reply.shown is None:

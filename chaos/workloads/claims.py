@@ -23,7 +23,7 @@ class NameClaims(Workload):
     def __init__(self, mode: ConsistencyMode, *, keys: int = 4) -> None:
         super().__init__("claims", mode, keys=keys)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key, releases = rng.choice(self.keys), rng.random() < _RELEASE_FRACTION
         if not releases:
             target = self.target(key, client.draw_node(rng))

@@ -18,7 +18,7 @@ class ColdData(Registers):
         super().__init__(mode, keys=keys, name="archive")
         self._payload = incompressible(value_bytes)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         await self._overwrite(client, rng.choice(self.keys), client.draw_node(rng), intended_s)
 
     async def replace(self, client: LabClient, keys: Collection[str], rng: Random) -> None:

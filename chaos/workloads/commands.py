@@ -42,7 +42,7 @@ class NumberCommands(Workload):
         self._verbs = verbs
         self._numbers = count(STRIDE, STRIDE)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         # Uses `rng` exactly as `Registers` does, so that with the same seed, GET and SET match its
         # reads and writes.
         key, verb = rng.choice(self.keys), self._verbs[int(rng.random() * len(self._verbs))]

@@ -13,6 +13,6 @@ class DataTypeUpdates(Workload):
     def __init__(self, mode: ConsistencyMode, *, keys: int) -> None:
         super().__init__("tallies", mode, keys=keys)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         target = self.target(rng.choice(self.keys), client.draw_node(rng))
         await client.add(target, intended_s=intended_s)

@@ -22,7 +22,7 @@ class Deletes(Workload):
     def __init__(self, mode: ConsistencyMode, *, keys: int = 6, name: str = "deletes") -> None:
         super().__init__(name, mode, keys=keys)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         await self._change(client, rng.choice(self.keys), rng, intended_s)
 
     async def _change(self, client: LabClient, key: str, rng: Random, intended_s: float) -> None:

@@ -45,7 +45,7 @@ class ConcurrentTtls(_KeyAfterKey):
         for key, client in assign_writers(self.keys, clients).items():
             await client.add(self.target(key, client.nodes[0]), note=PRELOAD)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if (key := self._next(intended_s)) is None:
             return
         one, other = (self.target(key, node) for node in rng.sample(client.nodes, 2))
@@ -74,7 +74,7 @@ class ExpiringValues(_KeyAfterKey):
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         await self._preload(assign_writers(self.keys, clients), returning=False)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if (key := self._next(intended_s)) is None:
             return
 

@@ -24,7 +24,7 @@ class Logins(Workload):
         self._unused = deque(self.keys)
         self._open = deque[str]()
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if rng.random() < self._logout_fraction and len(self._open) > _OPEN_MIN:
             await send_to_master(
                 client, Action.DELETE, self.target(self._open.popleft(), ""), intended_s

@@ -26,12 +26,12 @@ class KeyLists(Deletes):
     def __init__(self, mode: ConsistencyMode, *, keys: int, name: str = "lists") -> None:
         super().__init__(mode, keys=keys, name=name)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if rng.random() < _LIST_FRACTION:
             node = client.draw_node(rng)
             await client.list_keys(self.target("", node), query=rng.random() < 0.5)
         else:
-            await super().step(client, rng, intended_s)
+            await super().run_step(client, rng, intended_s)
 
 
 class LongKeyLists(KeyLists):
@@ -53,7 +53,7 @@ class Batches(Deletes):
     def __init__(self, mode: ConsistencyMode, *, keys: int, name: str = "batches") -> None:
         super().__init__(mode, keys=keys, name=name)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         async with asyncio.TaskGroup() as group:
             client = client.in_bulk(self.target("", client.draw_node(rng)), group)
             for key in rng.sample(self.keys, _BATCH_KEYS):

@@ -33,7 +33,7 @@ class JobQueue(Workload):
         for _ in range(BACKLOG):
             await self._send(next(iter(clients.values())), Action.PUT)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         await self._send(client, rng.choice((Action.PUT, Action.DELETE)), intended_s)
 
     async def drain(self, client: LabClient) -> None:

@@ -62,7 +62,7 @@ class ReadWriteRaces(Workload):
                 f"{self.name}: no key can be written at one primary and read at another"
             )
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if not self._read_at:
             return
         key, nodes = self._read_at.pop()

@@ -51,7 +51,7 @@ class RedisClients(Workload):
         self.bucket = str(_DATABASES[name] + len(_DATABASES) * mode.sloppy)
         self._by_sentinel = by_sentinel
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key = rng.choice(self.keys)
         node = await client.redis.master() if self._by_sentinel else client.draw_node(rng)
         value = f"{client.name}:{client.history.next_number(client.name)}"

@@ -49,7 +49,7 @@ class Registers(Workload):
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         self._preloaded = await self._preload(assign_writers(self.keys, clients), self._payload)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key = rng.choice(self.keys)
         if rng.random() < self._read_fraction or self._unknown[client.base, key] >= UNKNOWN_MAX:
             self._remember(client, key, await self._get(client, key, rng, intended_s))

@@ -49,7 +49,7 @@ class ScriptedDeletes(Workload):
         writer = next(iter(clients.values()))
         await self._preload(dict.fromkeys(self.keys, writer))
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         await self._get(client, rng.choice(self.keys), rng, intended_s)
 
     async def delete(self, client: LabClient, keys: Collection[str], rng: Random) -> None:

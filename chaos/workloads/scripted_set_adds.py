@@ -32,6 +32,6 @@ class ScriptedSetAdds(SetAdd):
         """Say which keys each client is to write in the next round, in what order."""
         self._turns = {client: deque(keys) for client, keys in turns.items()}
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if own := self._turns.get(client.name):
             await self._add(client, own.popleft(), str(next(self._elements)), rng, intended_s)

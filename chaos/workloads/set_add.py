@@ -34,7 +34,7 @@ class SetAdd(Workload):
         self._lock = lock
         self._elements = count(1)
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key, element = rng.choice(self.keys), str(next(self._elements))
         async with self._lock or nullcontext():
             await self._add(client, key, element, rng, intended_s)

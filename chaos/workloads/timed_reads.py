@@ -42,7 +42,7 @@ class TimedReads(Registers):
             for primaries in [placements[self.bucket, key].primaries]
         }
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if not self._rested:
             return
         key = self._rested.pop(0)

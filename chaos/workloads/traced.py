@@ -30,7 +30,7 @@ class TracedRequests(Registers):
         """Learn the primaries of each key."""
         self._primaries = {key: placements[self.bucket, key].primaries for key in self.keys}
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key, writes = next(self._turns)
         receipts: list[Receipt] = []
         if writes:

@@ -48,7 +48,7 @@ class Workload(ABC):
         self.bucket = f"{name}-{mode.slug}"
         self.keys = tuple(f"k{number}" for number in range(keys))
 
-    def objects(self) -> tuple[ObjectKey, ...]:
+    def object_keys(self) -> tuple[ObjectKey, ...]:
         """Bucket type, bucket and key of each of its objects."""
         return tuple((self.mode.bucket_type, self.bucket, key) for key in self.keys)
 
@@ -77,7 +77,7 @@ class Workload(ABC):
         """Write the initial data with these clients. Raises `ClusterError` if that fails."""
 
     @abstractmethod
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         """Do one step. Its first request is due at `intended_s`. All choices come from `rng`."""
 
     async def _get(

@@ -37,7 +37,7 @@ class WriteOnce(Workload):
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         self.acknowledged += await self._preload(assign_writers(self._preloaded, clients))
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if self._left:
             node = client.draw_node(rng)
             async with asyncio.TaskGroup() as group:

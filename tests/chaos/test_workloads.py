@@ -68,7 +68,7 @@ async def test_on_a_healthy_cluster_all_is_answered_and_no_element_is_lost(tmp_p
         load = Load(streams, history, Random(7))
         async with load.running():
             await asyncio.sleep(LOAD_S)
-        places = [place for workload in workloads for place in workload.objects()]
+        places = [place for workload in workloads for place in workload.object_keys()]
         observer = await put_away.enter_async_context(Observer(urls))
         held = await observer.dump(list(urls), places, {place: list(urls) for place in places})
 

@@ -50,7 +50,7 @@ class ReadResults:
             self._add_losses(key, checks[last.index])
 
     def _add_staleness(self, check: ReadCheck) -> None:
-        self.after_writes += check.newest is not None
+        self.after_writes += check.newest_write is not None
         if not check.missed:
             return
         oldest = check.missed[0]

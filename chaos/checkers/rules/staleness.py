@@ -26,7 +26,7 @@ class ReadCheck(NamedTuple):
     Attributes:
         operation: its index.
         at_s: when it was sent.
-        newest: index of the write that was acknowledged last before; None if none was.
+        newest_write: index of the write that was acknowledged last before; None if none was.
         since_newest_s: how long before; 0 if none was.
         missed: indexes of the acknowledged writes it missed, by acknowledgement.
         behind_s: how long before the oldest of these was acknowledged; 0 if it missed none.
@@ -36,7 +36,7 @@ class ReadCheck(NamedTuple):
     mode: str
     side: str
     at_s: float
-    newest: int | None
+    newest_write: int | None
     since_newest_s: float
     missed: tuple[int, ...]
     behind_s: float
@@ -48,7 +48,7 @@ class ReadCheck(NamedTuple):
     @property
     def shows_newest(self) -> bool:
         """Whether it shows the newest acknowledged write, or what replaced it."""
-        return self.newest is not None and self.newest not in self.missed
+        return self.newest_write is not None and self.newest_write not in self.missed
 
 
 @cache_by_identity
@@ -86,7 +86,7 @@ def _read_check(
         mode=read.mode,
         side=read.side,
         at_s=read.invoked_s,
-        newest=before[-1].index if before else None,
+        newest_write=before[-1].index if before else None,
         since_newest_s=read.invoked_s - before[-1].returned_s if before else 0.0,
         missed=tuple(write.index for write in missed),
         behind_s=read.invoked_s - missed[0].returned_s if missed else 0.0,

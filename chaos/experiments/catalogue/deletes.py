@@ -101,7 +101,7 @@ class Deletes(Experiment):
             ),
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         primary, alone = (str(stage.plan.parameters[name]) for name in ("primary", "alone"))
         quorums, torn = (
             [ScriptedDeletes(STRICT), ScriptedDeletes(SLOPPY)],

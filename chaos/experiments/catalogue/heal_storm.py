@@ -130,7 +130,7 @@ class HealStorm(Experiment):
         )
         return (plan,)
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         registers = Registers(SLOPPY, keys=600, read_fraction=0.4)
         async with stage.load(Traffic(workload=registers, rate_hz=RATE_HZ)):
             await stage.last(4, f"{RATE_HZ} requests a second, all is well")

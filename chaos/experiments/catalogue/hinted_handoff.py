@@ -119,7 +119,7 @@ class HintedHandoff(Experiment):
             ),
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         primary = str(stage.plan.parameters["primary"])
         traffic = Traffic(workload=Registers(SLOPPY, keys=300, read_fraction=0.3), rate_hz=120)
         async with stage.load(traffic):

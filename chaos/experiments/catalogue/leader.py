@@ -166,7 +166,7 @@ class LeaderComparison(Experiment):
             for name, one in SETUPS.items()
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         traffics = traffics_of(stage.plan)
         primary = await _primary(stage)
         async with stage.load(*traffics):

@@ -141,7 +141,7 @@ class LostDisk(Experiment):
             for name, title in ((WIPED, "its disk is empty"), (BEHIND, f"it missed {FEW} writes"))
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         asked, archive = str(stage.plan.parameters["asked"]), ColdData(STRICT, keys=KEYS)
         await stage.prepare(archive)
         nodes = stage.plan.nodes

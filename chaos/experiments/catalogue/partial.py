@@ -105,7 +105,7 @@ class PartialSplit(Experiment):
             ),
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         registers = [Registers(mode, keys=60, read_fraction=0.4) for mode in stage.plan.modes]
         text = f"{ONE} and {OTHER} do not hear each other"
         async with AsyncExitStack() as cut:
@@ -126,7 +126,9 @@ async def _relayed(stage: TrialContext, workloads: Sequence[Workload]) -> None:
 
     async def none_left() -> bool:
         for workload in tuple(left):
-            primaries = {place: stage.placements[place].primaries for place in workload.objects()}
+            primaries = {
+                place: stage.placements[place].primaries for place in workload.object_keys()
+            }
             if await stage.observer.divergent(primaries, primaries) == 0:
                 stage.figures[f"{EQUAL}{workload.mode.name}"] = stage.clock_s() - begun_s
                 left.remove(workload)

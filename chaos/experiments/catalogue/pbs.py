@@ -62,11 +62,11 @@ PREDICTED: Final = Rule("staleness is what the delays predict", "point")
 
 
 class CurvePoint(NamedTuple):
-    """The reads of one mode at one time after the write; `error` is their standard error."""
+    """The reads of one mode at one time after the write, and their standard error."""
 
     mode: ConsistencyMode
     point: StalenessPoint
-    error: float
+    standard_error: float
 
 
 class StalenessPrediction(Experiment):
@@ -113,7 +113,7 @@ class StalenessPrediction(Experiment):
             ),
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         looks = [TimedReads(mode, readers=READERS, keys=KEYS) for mode in RATES_HZ]
         traced = TracedRequests(TRACED)
         await stage.prepare(*looks, traced)
@@ -165,7 +165,7 @@ def _points(trial: Trial, delayed: Iterable[Operation], delays: MeasuredDelays) 
     by_point: dict[tuple[str, str], list[ReadCheck]] = defaultdict(list)
     for read_check in check_reads(trial.operations, trial.head.modes):
         look = looks.get(read_check.operation)
-        if look is not None and read_check.newest is not None:
+        if look is not None and read_check.newest_write is not None:
             by_point[look.mode, look.note].append(read_check)
     expected = _Expected(trial, delays)
     return [
@@ -188,7 +188,7 @@ def _point(
             predicted=100 * sum(chances) / count,
             reads=count,
         ),
-        error=100 * sqrt(sum(chance * (1 - chance) for chance in chances)) / count,
+        standard_error=100 * sqrt(sum(chance * (1 - chance) for chance in chances)) / count,
     )
 
 
@@ -203,8 +203,8 @@ class _Expected:
         self._visibility = cache(self._computed)
 
     def chance(self, look: Operation, read_check: ReadCheck, mode: ConsistencyMode) -> float:
-        assert read_check.newest is not None
-        written_at = self._nodes[read_check.newest]
+        assert read_check.newest_write is not None
+        written_at = self._nodes[read_check.newest_write]
         primaries = self._placements[look.place].primaries
         curve = self._visibility(written_at, look.node, primaries, mode)
         return curve.chance(read_check.since_newest_s)
@@ -242,7 +242,7 @@ def _doubts(trial: Trial, points: Sequence[CurvePoint], delays: MeasuredDelays) 
     looked_at = [mode for mode in trial.head.modes if mode in RATES_HZ]
     if unseen := len(looked_at) * len(READERS) - len(points):
         found.append(f"at {unseen} points there was no read")
-    if unsure := [p for p in points if p.error > ERROR_MAX]:
+    if unsure := [p for p in points if p.standard_error > ERROR_MAX]:
         found.append(f"{len(unsure)} of {len(points)} points have too few reads")
     if missing := delays.unmeasured_links(trial.head.nodes):
         found.append(f"{len(missing)} links were hardly measured: {' '.join(missing)}")

@@ -143,7 +143,7 @@ class QuorumIsNotAtomic(Experiment):
             ),
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         races = [
             ReadWriteRaces(mode, readers=READERS, written_at=FAR, keys=KEYS)
             for mode in stage.plan.modes

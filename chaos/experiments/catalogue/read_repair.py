@@ -72,7 +72,7 @@ class ReadRepair(Experiment):
             ),
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         await play(stage)
         await stage.wait_until_noticed()
         stage.figures[BEHIND] = await stage.differing()

@@ -91,7 +91,7 @@ class TwoRegions(Experiment):
             )
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         await (play(stage) if stage.plan.name == "cut" else _lose_us(stage))
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:

@@ -67,7 +67,7 @@ class RemovedNode(Experiment):
         )
         return (plan,)
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         away, gone = stage.rng.sample(NODES, 2)
         traffics = [Traffic(workload=flow.make(), rate_hz=flow.rate_hz) for flow in stage.plan.load]
         async with stage.load(*traffics):

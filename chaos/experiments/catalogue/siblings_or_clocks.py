@@ -48,7 +48,7 @@ class SetVariant(NamedTuple):
     @property
     def place(self) -> tuple[str, str]:
         """Bucket and key of its set."""
-        [(_, *place)] = self.load_spec.make().objects()
+        [(_, *place)] = self.load_spec.make().object_keys()
         return place[0], place[1]
 
     def operations(self, trial: Trial) -> list[Operation]:

@@ -111,7 +111,7 @@ class SmallDisks(Experiment):
             )
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         evicts = stage.plan.name == "eviction"
         stage.expected_errors.add("no room on the disk")
         writers = [_Writer(stage, side[:2]) for side in stage.plan.sides.values() or [NODES]]

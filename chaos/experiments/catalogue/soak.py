@@ -190,7 +190,7 @@ class Soak(Experiment):
             for number, drawn in enumerate(rounds, start=1)
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         _announce(stage)
         clocks = sum(each.fault.kind == "clock" for each in stage.plan.faults)
         dated = WriteOnce(SLOPPY_ONE, keys=_DATED_KEYS * clocks, name="dated")
@@ -221,7 +221,7 @@ async def _date(stage: TrialContext, node: str, dated: WriteOnce) -> None:
     """Have the node write values that are never replaced, so their timestamps show its clock."""
     here = [
         key
-        for bucket_type, bucket, key in dated.objects()
+        for bucket_type, bucket, key in dated.object_keys()
         if node in stage.placements[bucket_type, bucket, key].primaries
     ]
     client = stage.clients[CREW[0].name]

@@ -95,7 +95,7 @@ class TokenBucketCalls(Experiment):
             for name, title in (titles | {KILLED: "the coordinator is killed"}).items()
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         plan = stage.plan
         async with stage.load(*traffics_of(plan)):
             await stage.last(plan.calm_s, "all is well")

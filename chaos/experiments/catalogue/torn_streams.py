@@ -115,7 +115,7 @@ class TornStreams(Experiment):
         )
         return (plan,)
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         await _count_files(stage, BEFORE)
         await play(stage)
         await _count_files(stage, AFTERWARDS)

@@ -121,7 +121,7 @@ class WrongClock(Experiment):
             ),
         )
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         seen = ScriptedSetAdds(SEEN, keys=KEYS)
         torn = [ScriptedSetAdds(LAST, keys=KEYS), ScriptedSetAdds(SIBLINGS, keys=KEYS)]
         await stage.prepare(seen, *torn)

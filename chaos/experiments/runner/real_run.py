@@ -275,7 +275,7 @@ async def _performed(experiment: Experiment, stage: TrialContext, probes: Sequen
     """
     state_of = stage.cluster.state_of
     try:
-        await experiment.perform(stage)
+        await experiment.run_trial(stage)
     except LabError as error:
         is_lost = any(state_of(node) in ("died", "starting") for node in stage.deployment.nodes)
         if not (is_lost or isinstance(error, NodeLost)) and all(probe.passed for probe in probes):

@@ -28,7 +28,7 @@ def require_simulable(order: RunRequest) -> None:
     modes = (mode for plan in order.plans() for mode in plan.modes)
     if not has_redis() and any(mode.conflicts is Conflicts.REDIS for mode in modes):
         raise SettingError(f"Redis clients need redis-py: {command_for_extra('chaos')}")
-    has_script = type(order.experiment).perform is not Experiment.perform
+    has_script = type(order.experiment).run_trial is not Experiment.run_trial
     lacking = "real nodes for its script" if has_script else ""
     if lacking := next(filter(None, [lacking, *map(find_missing_feature, order.plans())]), ""):
         raise SettingError(

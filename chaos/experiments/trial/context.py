@@ -113,7 +113,7 @@ class TrialContext(Nemesis):
             if properties := workload.mode.database_properties:
                 await self.set_database(workload.bucket, properties)
             await workload.prepare(self.clients)
-        modes = {place: each.mode for each in workloads for place in each.objects()}
+        modes = {place: each.mode for each in workloads for place in each.object_keys()}
         await self._locate(list(modes))
         self._modes |= modes
         known = list(self.placements)
@@ -270,4 +270,4 @@ class TrialContext(Nemesis):
 
 
 def _places(traffic: Traffic) -> set[ObjectKey]:
-    return set(traffic.workload.objects())
+    return set(traffic.workload.object_keys())

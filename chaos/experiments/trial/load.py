@@ -145,7 +145,7 @@ class Load:
             if self._is_paused():
                 continue
             self.sent += 1
-            await stream.workload.step(stream.client, _own(rng), due_s + late_s)
+            await stream.workload.run_step(stream.client, _own(rng), due_s + late_s)
             free_s = self._clock_s()
 
     async def _all_at_once(
@@ -178,7 +178,7 @@ class Load:
         self, stream: Stream, lanes: "_Lanes", lane: int, rng: Random, intended_s: float
     ) -> None:
         try:
-            await stream.workload.step(lanes[lane], rng, intended_s)
+            await stream.workload.run_step(lanes[lane], rng, intended_s)
         finally:
             lanes.give_back(lane)
 

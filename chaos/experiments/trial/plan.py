@@ -89,7 +89,7 @@ class MembershipChange:
 class TrialPlan:
     """The description of one trial: its cluster, clients, load and faults.
 
-    For an experiment without its own `perform`, `load` and `faults` define all that happens.
+    For an experiment without its own `run_trial`, `load` and `faults` define all that happens.
     `modes`, `clients`, `cut` and `expected_s` are derived from them unless they are given.
 
     Attributes:

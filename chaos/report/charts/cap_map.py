@@ -122,7 +122,7 @@ def _columns(figure: Figure, top_in: float, rows: Sequence[str]) -> list[Axes]:
             figure, top_in=top_in, height_in=height_in, left_in=left_in, width_in=_COLUMN_IN
         )
         axes.set_title(column.heading, pad=17)
-        style.write_text(axes, column.meaning, (0, 1), (0, 5), "xy", size=8.6, color=style.MUTED)
+        style.write_text(axes, column.subtitle, (0, 1), (0, 5), "xy", size=8.6, color=style.MUTED)
         axes.set_xlim(-2, _PERCENT_MAX)
         axes.set_xticks([0, 50, 100], ["0", "50", "100 %"])
         axes.set_ylim(len(rows), 0)

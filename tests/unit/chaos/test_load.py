@@ -37,7 +37,7 @@ class Steps(Workload):
         self.ended = 0
         self._changed = asyncio.Event()
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         self.begun.append((client.name, intended_s, rng.random()))
         self._changed.set()
         await self.do(client)

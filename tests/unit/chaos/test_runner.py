@@ -110,7 +110,7 @@ class Script(Baseline):
     def __init__(self, do: Callable[[], None]) -> None:
         self._do = do
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         self._do()
 
 

@@ -306,7 +306,7 @@ class Steps(Workload):
     async def prepare(self, clients: object) -> None:
         self.prepared += 1
 
-    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         self.begun.set()
 
 
@@ -317,7 +317,7 @@ async def test_a_load_prepares_what_nobody_prepared_yet(cluster: Cluster) -> Non
         async with stage.load(*(Traffic(workload=each, rate_hz=100) for each in (known, new))):
             pass
     assert (known.prepared, new.prepared) == (1, 1)
-    assert set(stage.placements) == {*known.objects(), *new.objects()}
+    assert set(stage.placements) == {*known.object_keys(), *new.object_keys()}
     assert dict(cluster.sampler.watched) == dict.fromkeys(stage.placements, NAMES)
 
 

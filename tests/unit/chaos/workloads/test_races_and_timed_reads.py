@@ -55,7 +55,7 @@ async def test_a_race_is_one_write_and_reads_of_the_other_homes(
     await races.prepare(clients)
     races.set_placements(placed(races.bucket, {"k0": ("n1", "n2", "n3"), "k1": ("n1", "n3", "n4")}))
     for _ in range(3):
-        await races.step(clients["w"], Random(1), 0.0)
+        await races.run_step(clients["w"], Random(1), 0.0)
     [write] = of(history, Action.PUT)
     reads = of(history, Action.GET)
     assert (write.key, write.node) == ("k0", "n2")
@@ -82,7 +82,7 @@ async def test_each_write_is_looked_at_once_at_each_time_and_elsewhere(
     await looks.prepare(clients)
     looks.set_placements(placed(looks.bucket, dict.fromkeys(looks.keys, NODES[:3])))
     for _ in range(4):
-        await looks.step(clients["w"].lane(3), Random(1), 0.0)
+        await looks.run_step(clients["w"].lane(3), Random(1), 0.0)
     writes, reads = of(history, Action.PUT), of(history, Action.GET)
     assert [(write.key, write.node) for write in writes] == 2 * [("k0", "n1"), ("k1", "n2")]
     assert all(write.based_on is not None for write in writes)
@@ -101,7 +101,7 @@ async def test_traced_requests_write_at_homes_and_read_anywhere(
     await traced.prepare(clients)
     traced.set_placements(placed(traced.bucket, dict.fromkeys(traced.keys, ("n4",))))
     for _ in range(4):
-        await traced.step(clients["w"], Random(1), 0.0)
+        await traced.run_step(clients["w"], Random(1), 0.0)
     assert [write.node for write in of(history, Action.PUT)] == ["n4", "n4"]
     assert [read.key for read in of(history, Action.GET)] == ["k0", "k1"]
 

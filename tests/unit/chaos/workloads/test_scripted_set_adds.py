@@ -22,12 +22,12 @@ async def test_a_round_is_over_when_every_client_has_had_its_turns() -> None:
         assert turns.is_round_over
         turns.begin_round({"a1": ["k0", "k2"], "b1": ["k1"]})
         for _ in range(3):
-            await turns.step(one, Random(1), 0.0)
+            await turns.run_step(one, Random(1), 0.0)
         assert not turns.is_round_over
-        await turns.step(other, Random(1), 0.0)
+        await turns.run_step(other, Random(1), 0.0)
         assert turns.is_round_over
         turns.begin_round({"b1": ["k0"]})
-        await turns.step(other, Random(1), 0.0)
+        await turns.run_step(other, Random(1), 0.0)
         held = store.values(f"/types/siblings/buckets/{turns.bucket}/keys/k0")
     written = [(op.client, op.key) for op in history.operations() if op.is_write]
     assert written == [("a1", "k0"), ("a1", "k2"), ("b1", "k1"), ("b1", "k0")]

@@ -45,7 +45,7 @@ class Try:
         async def one(client: LabClient) -> None:
             rng = Random(client.name)
             for _ in range(steps):
-                await workload.step(client, rng, 0.0)
+                await workload.run_step(client, rng, 0.0)
 
         await workload.prepare({client.name: client for client in self._clients})
         await asyncio.gather(*map(one, self._clients))
@@ -61,7 +61,7 @@ class Try:
         trial = Trial(
             head=head,
             operations=self.history.operations(),
-            final=tuple(self.store.state(*place) for place in workload.objects()),
+            final=tuple(self.store.state(*place) for place in workload.object_keys()),
         )
         outcomes = [rule.check(trial) for rule in RULES]
         assert Verdict.INVALID not in {outcome.verdict for outcome in outcomes}

@@ -75,7 +75,7 @@ async def walk(
     async def one(client: LabClient) -> None:
         rng = Random(f"{seed} {client.name}")
         for _ in range(steps):
-            await workload.step(client, rng, 0.0)
+            await workload.run_step(client, rng, 0.0)
 
     await asyncio.gather(*map(one, clients))
 
@@ -98,7 +98,7 @@ async def test_every_object_that_a_workload_touches_is_named_before(
     operations = history.operations()
     assert {op.outcome for op in operations if op.status != REFUSED} == {Outcome.OK}
     places = {("siblings", op.bucket, op.key) for op in operations}
-    assert places <= set(workload.objects())
+    assert places <= set(workload.object_keys())
     assert {(op.workload, op.mode) for op in operations} == {(name, "strict 2/2")}
     assert {op.node for op in operations} == {"n1", "n2"}
 
@@ -123,8 +123,10 @@ async def test_a_step_ends_however_its_requests_end(
 
 
 async def test_two_modes_of_a_workload_never_meet() -> None:
-    assert not set(SetAdd(MODE).objects()) & set(SetAdd(LWW).objects())
-    assert not set(SetAdd(MODE).objects()) & set(SetAdd(MODE, name="set-add-locked").objects())
+    assert not set(SetAdd(MODE).object_keys()) & set(SetAdd(LWW).object_keys())
+    assert not set(SetAdd(MODE).object_keys()) & set(
+        SetAdd(MODE, name="set-add-locked").object_keys()
+    )
 
 
 async def test_a_cluster_that_takes_no_preload_is_not_worked_on(
@@ -172,7 +174,7 @@ async def test_lanes_share_what_their_client_knows(
     registers = Registers(MODE, keys=1, read_fraction=0.0)
     await registers.prepare(clients)
     for number in (1, 2):
-        await registers.step(clients["a1"].lane(number), Random(1), 0.0)
+        await registers.run_step(clients["a1"].lane(number), Random(1), 0.0)
     assert [op.based_on for op in history.operations()] == [None, 0, 1]
 
 
@@ -280,6 +282,6 @@ def test_the_long_lists_of_many_keys_have_more_than_a_page_in_one_partition():
     [plan] = index.find_experiments("many-keys")[0].plan_trials(["drop"], 1)
     [flow] = [flow for flow in plan.load if isinstance(flow.make(), LongKeyLists)]
     ring = Ring(PARTITIONS)
-    keys = {encode_key(Key(*map(str.encode, place))) for place in flow.make().objects()}
+    keys = {encode_key(Key(*map(str.encode, place))) for place in flow.make().object_keys()}
     assert len({ring.partition_of(key) for key in keys}) == 1
     assert len(keys) > 1.1 * PAGE_KEYS  # clients delete some

@@ -42,7 +42,7 @@ def test_a_read_that_misses_acknowledged_writes_is_stale_by_their_number_and_age
     read_check = _read_check(story, story.get("x", from_s=7, until_s=8))
     assert read_check.missed == (1, 2)
     assert read_check.behind_s == 4
-    assert read_check.newest == 2
+    assert read_check.newest_write == 2
     assert read_check.since_newest_s == 2
     assert not read_check.shows_newest
     assert first not in read_check.missed

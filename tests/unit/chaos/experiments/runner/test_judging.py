@@ -48,7 +48,7 @@ class Concluding(Experiment):
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return ()
 
-    async def perform(self, stage: TrialContext) -> None:
+    async def run_trial(self, stage: TrialContext) -> None:
         raise NotImplementedError
 
     def conclude(self, recording: Recording) -> Findings:
