@@ -160,7 +160,7 @@ def test_the_matrix_concludes_from_the_trials_that_there_are() -> None:
 
 
 def test_rounds_have_other_keys_and_narrow_the_intervals():
-    first, second = Matrix(["split"], calm=False, rounds=2).trials(["drop"], 1)
+    first, second = Matrix(["split"], calm=False, rounds=2).plan_trials(["drop"], 1)
     assert first.load[0].make().keys != second.load[0].make().keys
     [one], [four] = (measure_costs([registers(SLOPPY, stale=False)] * n, "split") for n in (1, 4))
     assert (four.requests, four.keys) == (4 * one.requests, 4 * one.keys)
