@@ -21,7 +21,7 @@ async def activate_consistent_type(node: NodeProcess) -> str:
             if level < Feature.CONSISTENT_BUCKETS.level:
                 return (
                     "This demo's data is from an earlier release. To get consistent buckets, run"
-                    f" `dynamo cluster upgrade --node {node.name}`."
+                    f" `dynamo cluster upgrade --node {node.name}` and restart it."
                 )
             types = parse_report(await client.bucket_types(), TypeList).types
             if all(listed.name != CONSISTENT_TYPE for listed in types):
