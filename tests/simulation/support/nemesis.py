@@ -195,7 +195,8 @@ class Nemesis:
         return True
 
     def _links_of(self, fault: Fault) -> Links:
-        return [(one.source, one.target) for one in sorted(fault.directions(self._world.names))]
+        nodes = [*dict.fromkeys([*self._world.names, *fault.nodes])]  # one may have left meanwhile
+        return [(one.source, one.target) for one in sorted(fault.directions(nodes))]
 
     def _isolating(self, name: NodeId) -> Links:
         return self._links_of(Fault.of("split", name)) if len(self._world.names) > 1 else []
