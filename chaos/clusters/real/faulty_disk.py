@@ -39,7 +39,7 @@ class _FaultyEnvironment:
     def __exit__(self, *_: object) -> None:
         self._environment.close()
 
-    def begin(self, *table: object, **options: Any) -> object:  # noqa: ANN401  passed on
+    def begin(self, *table: Any, **options: Any) -> object:  # noqa: ANN401  passed on
         if options.get("write") and not self._has_space():
             raise lmdb.MapFullError(os.strerror(errno.ENOSPC))
         return self._environment.begin(*table, **options)
