@@ -95,13 +95,9 @@ class Direction(NamedTuple):
         """The streams that carry its bytes."""
         requests = (Link(self.source, self.target), Stream.UPSTREAM)
         replies = (Link(self.target, self.source), Stream.DOWNSTREAM)
-        match self.carries:
-            case TrafficKind.ALL:
-                return (requests, replies)
-            case TrafficKind.REQUESTS:
-                return (requests,)
-            case TrafficKind.REPLIES:
-                return (replies,)
+        if self.carries is TrafficKind.ALL:
+            return (requests, replies)
+        return (requests,) if self.carries is TrafficKind.REQUESTS else (replies,)
 
 
 class CutKind(enum.StrEnum):
@@ -286,7 +282,7 @@ class LinkState:
     toxics: Mapping[str, Toxic] = field(default_factory=dict)
 
 
-def cut(ways: Iterable[Direction], kind: CutKind, links: Collection[Link]) -> LinkEffect:
+def cut(ways: Collection[Direction], kind: CutKind, links: Collection[Link]) -> LinkEffect:
     """What cutting these ways does to the links that there are.
 
     Refusing is for links: a way is refused by closing the link that its source dials, so that it
@@ -295,22 +291,17 @@ def cut(ways: Iterable[Direction], kind: CutKind, links: Collection[Link]) -> Li
     Raises:
         SettingError: replies alone cannot be refused, or one of the ways leads nowhere.
     """
-    streams: dict[Link, set[Stream]] = {}
+    toxics: dict[Link, dict[str, Toxic]] = {}
     for way in sorted(ways):
         present = [(link, stream) for link, stream in way.streams if link in links]
         if not present:
             raise SettingError(f"the way {way} cannot be cut: there is no link on it")
         for link, stream in present:
-            streams.setdefault(link, set()).add(stream)
+            toxic = timeout(stream, _FOREVER) if kind is CutKind.DROP else latency(stream, STALL_MS)
+            toxics.setdefault(link, {})[f"{kind}_{stream}"] = toxic
     if kind is CutKind.REFUSE:
         return LinkEffect(refused=frozenset(_dialled(way, links) for way in ways))
-    make = _drop if kind is CutKind.DROP else _stall
-    return LinkEffect(
-        toxics={
-            link: {f"{kind}_{stream}": make(stream) for stream in Stream if stream in cut_off}
-            for link, cut_off in streams.items()
-        }
-    )
+    return LinkEffect(toxics=toxics)
 
 
 def _dialled(way: Direction, links: Collection[Link]) -> Link:
@@ -319,14 +310,6 @@ def _dialled(way: Direction, links: Collection[Link]) -> Link:
         raise SettingError(f"{way}: replies alone cannot be refused, only dropped or stalled")
     # A node never dials a client: what it sends there is refused with the client's own link.
     return link if link in links else Link(way.target, way.source)
-
-
-def _drop(stream: Stream) -> Toxic:
-    return timeout(stream, _FOREVER)
-
-
-def _stall(stream: Stream) -> Toxic:
-    return latency(stream, STALL_MS)
 
 
 def disturb(name: str, links: Iterable[Link], toxics: Collection[Toxic]) -> LinkEffect:
@@ -338,14 +321,10 @@ def disturb_each(name: str, toxics: Mapping[Link, Collection[Toxic]]) -> LinkEff
     """On each link its own toxics; `name`d as in `disturb`."""
     return LinkEffect(
         toxics={
-            link: {_toxic_name(name, toxic): toxic for toxic in toxics[link]}
+            link: {f"{name}.{toxic.kind}_{toxic.stream}": toxic for toxic in toxics[link]}
             for link in sorted(toxics)
         }
     )
-
-
-def _toxic_name(name: str, toxic: Toxic) -> str:
-    return f"{name}.{toxic.kind}_{toxic.stream}"
 
 
 def state(link: Link, effects: Iterable[LinkEffect]) -> LinkState:
@@ -431,12 +410,8 @@ def _stream_steps(actual: Mapping[str, Toxic], wanted: Mapping[str, Toxic]) -> l
     stalls = [name for name, toxic in actual.items() if toxic.is_stall]
     if stalls:
         return _stalled_steps(stalls, actual, wanted)
-    found: list[Step] = [
-        RemoveToxic(name)
-        for name, toxic in actual.items()
-        if name not in wanted or not _is_alike(toxic, wanted[name])
-    ]
-    gone = {step.name for step in found if isinstance(step, RemoveToxic)}
+    gone = [name for name, toxic in actual.items() if not _can_become(toxic, wanted.get(name))]
+    found: list[Step] = [RemoveToxic(name) for name in gone]
     for name, toxic in sorted(wanted.items(), key=lambda item: item[1].is_stall):
         if name not in actual or name in gone:
             found.append(AddToxic(name, toxic))
@@ -459,9 +434,9 @@ def _stalled_steps(
     return found + [ChangeToxic(name, opened(actual[name])) for name in stalls]
 
 
-def _is_alike(a: Toxic, b: Toxic) -> bool:
+def _can_become(a: Toxic, b: Toxic | None) -> bool:
     # A stall that is cut again before its opened toxic went must be the last of its chain anew.
-    return a.kind is b.kind and a.stream is b.stream and not b.is_stall
+    return b is not None and a.kind is b.kind and a.stream is b.stream and not b.is_stall
 
 
 def opened(stall: Toxic) -> Toxic:

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from chaos.clusters.proxies.choice import make_relay_server
 from chaos.clusters.proxies.mesh import Mesh, NodePorts
-from chaos.faults.links import CutKind, split
+from chaos.faults.links import CutKind, cut, split
 from dynamo.client.client import Client
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
@@ -56,10 +56,11 @@ async def main() -> None:
         ):
             await _bench(cluster, options.rate, 5.0, preload=True)
             _say("quiet", await _bench(cluster, options.rate, QUIET_S))
-            await mesh.cut("halves", split([["n1", "n2"], ["n3", "n4", "n5"]]), CutKind.REFUSE)
+            halves = split([["n1", "n2"], ["n3", "n4", "n5"]])
+            await mesh.apply("halves", cut(halves, CutKind.REFUSE, mesh.links))
             _say("cut", await _bench(cluster, options.rate, options.cut_s))
             tell(f"hints held at the heal: {await _sum(cluster, 'hints_held')}")
-            await mesh.heal("halves")
+            await mesh.reset()
             healed_s = time.monotonic()
             async with asyncio.TaskGroup() as group:
                 load = group.create_task(_bench(cluster, options.rate, HEALING_S))

@@ -19,10 +19,13 @@ from chaos.faults.links import (
     AddToxic,
     CutKind,
     Link,
+    LinkEffect,
     LinkState,
     Step,
     Stream,
+    all_links,
     bandwidth,
+    cut,
     disturb,
     latency,
     one_way,
@@ -86,6 +89,12 @@ class Network:
         return {
             pair for pair, answer in zip(pairs, answers, strict=True) if answer is ProbeAnswer.OK
         }
+
+    async def cut(self, name, directions, kind):
+        return await self.mesh.apply(name, cut(directions, kind, self.mesh.links))
+
+    async def heal(self, name):
+        await self.mesh.apply(name, LinkEffect())
 
     async def broken(self) -> list[Link]:
         """Links that are not as they should be."""
@@ -151,8 +160,7 @@ async def test_each_link_has_an_address_of_its_own_that_leads_to_its_target(net:
 
 
 async def test_a_client_reaches_the_http_port_of_a_node(net: Network) -> None:
-    host, _, port = net.mesh.url("c1", N2).removeprefix("http://").rpartition(":")
-    connection = await ProbeConnection.open(Address(host, int(port)))
+    connection = await ProbeConnection.open(net.mesh.dialled(Link("c1", N2)))
     net.connections.append(connection)
     assert await connection.ask() is ProbeAnswer.OK
     assert net.got["http of n2"] == len(ECHO_FRAME)
@@ -164,9 +172,9 @@ async def test_a_client_reaches_the_http_port_of_a_node(net: Network) -> None:
 @pytest.mark.parametrize("kind", CutKind)
 async def test_a_split_separates_its_sides_and_nobody_else(net: Network, kind: CutKind) -> None:
     within = {(N1, N2), (N2, N1), (N3, N4), (N4, N3)}
-    await net.mesh.cut("halves", split(([N1, N2], [N3, N4])), kind)
+    await net.cut("halves", split(([N1, N2], [N3, N4])), kind)
     assert await net.reached() == within
-    await net.mesh.heal("halves")
+    await net.heal("halves")
     assert await net.reached() == EVERYBODY
     assert await net.broken() == []
 
@@ -175,7 +183,7 @@ async def test_a_split_separates_its_sides_and_nobody_else(net: Network, kind: C
 async def test_one_way_stops_requests_of_one_and_replies_of_the_same(
     net: Network, kind: CutKind
 ) -> None:
-    await net.mesh.cut("deaf", one_way([N1], [N2]), kind)
+    await net.cut("deaf", one_way([N1], [N2]), kind)
     assert await net.ask(N1, N2) is ProbeAnswer.SILENCE
     assert await net.ask(N2, N1) is ProbeAnswer.SILENCE
     assert (net.got[N1], net.got[N2]) == (len(ECHO_FRAME), 0)
@@ -183,8 +191,8 @@ async def test_one_way_stops_requests_of_one_and_replies_of_the_same(
 
 
 async def test_requests_and_replies_can_be_lost_apart(net: Network) -> None:
-    await net.mesh.cut("asked", requests_only(one_way([N1], [N2])), CutKind.DROP)
-    await net.mesh.cut("said", replies_only(one_way([N1], [N3])), CutKind.DROP)
+    await net.cut("asked", requests_only(one_way([N1], [N2])), CutKind.DROP)
+    await net.cut("said", replies_only(one_way([N1], [N3])), CutKind.DROP)
     assert await net.ask(N1, N2) is ProbeAnswer.SILENCE
     assert await net.ask(N2, N1) is ProbeAnswer.OK
     assert await net.ask(N1, N3) is ProbeAnswer.OK
@@ -194,10 +202,9 @@ async def test_requests_and_replies_can_be_lost_apart(net: Network) -> None:
 
 
 async def test_a_cut_of_clients_leaves_the_nodes_alone(net: Network) -> None:
-    await net.mesh.cut("lonely", between("c1", N2), CutKind.REFUSE)
-    _, _, port = net.mesh.url("c1", N2).rpartition(":")
+    await net.cut("lonely", between("c1", N2), CutKind.REFUSE)
     with pytest.raises(ConnectionRefusedError):
-        await ProbeConnection.open(Address(HOST, int(port)))
+        await ProbeConnection.open(net.mesh.dialled(Link("c1", N2)))
     assert await net.reached() == EVERYBODY
 
 
@@ -207,11 +214,11 @@ async def test_a_cut_of_clients_leaves_the_nodes_alone(net: Network) -> None:
 @pytest.mark.parametrize("kind", CutKind)
 async def test_a_latency_stays_while_a_cut_comes_and_goes(net: Network, kind: CutKind) -> None:
     slow = latency(UP, 20, 5)
-    await toxify(net.mesh, "wan", net.mesh.node_links, slow)
+    await toxify(net.mesh, "wan", all_links(NODES), slow)
     before = await net.mesh.states()
-    await net.mesh.cut("pair", between(N1, N2), kind)
+    await net.cut("pair", between(N1, N2), kind)
     assert await net.ask(N1, N2) is not ProbeAnswer.OK
-    await net.mesh.heal("pair")
+    await net.heal("pair")
     assert await net.mesh.states() == before
     assert before[Link(N1, N2)] == LinkState(toxics={"wan.latency_upstream": slow})
     assert before[Link("c1", N2)] == LinkState()
@@ -231,21 +238,21 @@ async def test_a_latency_stays_while_a_cut_comes_and_goes(net: Network, kind: Cu
 async def test_what_two_cuts_share_is_healed_with_the_last(
     net: Network, first: CutKind, second: CutKind
 ) -> None:
-    await net.mesh.cut("pair", between(N1, N2), first)
-    await net.mesh.cut("alone", isolate(N1, NODES), second)
-    await net.mesh.heal("pair")
+    await net.cut("pair", between(N1, N2), first)
+    await net.cut("alone", isolate(N1, NODES), second)
+    await net.heal("pair")
     answers = await asyncio.gather(net.ask(N1, N2), net.ask(N1, N3), net.ask(N2, N3))
     assert [answer is ProbeAnswer.OK for answer in answers] == [False, False, True]
-    await net.mesh.heal("alone")
+    await net.heal("alone")
     assert await net.broken() == []
     assert await net.ask(N1, N2) is ProbeAnswer.OK
 
 
 async def test_faults_that_begin_at_the_same_moment_all_come_about(net: Network) -> None:
     await asyncio.gather(
-        toxify(net.mesh, "wan", net.mesh.node_links, latency(UP, 1)),
-        net.mesh.cut("one", between(N1, N2), CutKind.DROP),
-        net.mesh.cut("two", between(N1, N2), CutKind.REFUSE),
+        toxify(net.mesh, "wan", all_links(NODES), latency(UP, 1)),
+        net.cut("one", between(N1, N2), CutKind.DROP),
+        net.cut("two", between(N1, N2), CutKind.REFUSE),
         toxify(net.mesh, "thin", [Link(N4, N3)], bandwidth(DOWN, 50)),
     )
     states = await net.mesh.states()
@@ -277,7 +284,7 @@ async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhi
     await toxify(net.mesh, "wan", links, latency(UP, 5))
     connection = await net.dial(N1, N2)
     assert await connection.ask() is ProbeAnswer.OK
-    await net.mesh.cut("pair", one_way([N1], [N2]), CutKind.STALL)
+    await net.cut("pair", one_way([N1], [N2]), CutKind.STALL)
     before = net.got[N2]
     for _ in range(5):
         await connection.send(ECHO_FRAME)
@@ -285,9 +292,9 @@ async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhi
     async with asyncio.timeout(10):
         await toxify(net.mesh, "wan", links, latency(UP, 9))
         await toxify(net.mesh, "thin", links, bandwidth(UP, 50))
-        await net.mesh.heal("wan")
+        await net.heal("wan")
         assert net.got[N2] == before, "nothing slipped through"
-        await net.mesh.heal("pair")
+        await net.heal("pair")
     assert await connection.receive(5 * len(ECHO_FRAME), 5) is ProbeAnswer.OK
     assert net.got[N2] == before + 5 * len(ECHO_FRAME)
     assert (await net.mesh.states())[links[0]].toxics == {
@@ -299,7 +306,7 @@ async def test_a_stall_of_replies_that_nobody_awaits_any_more_ends_at_once(net: 
     connections = [await net.dial(N1, N2) for _ in range(4)]
     for connection in connections:
         assert await connection.ask() is ProbeAnswer.OK
-    await net.mesh.cut("mute", replies_only(one_way([N2], [N1])), CutKind.STALL)
+    await net.cut("mute", replies_only(one_way([N2], [N1])), CutKind.STALL)
     before = net.got[N2]
     for _ in range(8):
         for connection in connections:
@@ -311,7 +318,7 @@ async def test_a_stall_of_replies_that_nobody_awaits_any_more_ends_at_once(net: 
     for connection in connections:
         connection.close()
     async with asyncio.timeout(4):  # 5 s and more, where the toxic is simply removed
-        await net.mesh.heal("mute")
+        await net.heal("mute")
         assert await net.ask(N1, N2) is ProbeAnswer.OK
 
 
@@ -332,7 +339,7 @@ async def test_an_edge_begins_before_the_first_request_and_ends_after_the_last_r
 
     monkeypatch.setattr(ToxiproxyClient, "apply", noted)
     async with network(proxy_api, clock_s=lambda: float(next(ticks))) as net:
-        edge = await net.mesh.cut("pair", between(N1, N2), CutKind.DROP)
+        edge = await net.cut("pair", between(N1, N2), CutKind.DROP)
     assert edge == TimeBounds(from_s=min(taken) - 1.0, until_s=max(taken) + 1.0)
     assert len(taken) == 8
 
@@ -348,7 +355,7 @@ async def test_a_change_that_does_not_come_about_is_an_error(
 
     monkeypatch.setattr(ToxiproxyClient, "apply", forgetful)
     with pytest.raises(MeshError, match=r"others: n1>n2$"):
-        await net.mesh.cut("halves", split(([N1, N2], [N3, N4])) | between(N1, N2), CutKind.DROP)
+        await net.cut("halves", split(([N1, N2], [N3, N4])) | between(N1, N2), CutKind.DROP)
 
 
 async def test_a_proxy_that_somebody_else_removed_is_an_error(
@@ -357,17 +364,17 @@ async def test_a_proxy_that_somebody_else_removed_is_an_error(
     name = next(name for name in await proxy_api.proxies() if name.endswith("n3~n1"))
     await proxy_api.delete([name])
     with pytest.raises(MeshError, match="n3>n1"):
-        await net.mesh.cut("pair", between(N1, N2), CutKind.REFUSE)
+        await net.cut("pair", between(N1, N2), CutKind.REFUSE)
 
 
 async def test_the_proxies_of_others_are_left_alone(proxy_api: ToxiproxyClient) -> None:
     theirs = ProxySpec("theirs", Address(HOST, *free_ports(1)), Address(HOST, 1))
     slow = AddToxic("slow", latency(UP, 5))
-    await proxy_api.create(theirs)
+    await proxy_api.populate([theirs])
     await proxy_api.apply("theirs", slow)
     before = await proxy_api.proxies()
     async with network(proxy_api) as net:
-        await net.mesh.cut("pair", between(N1, N2), CutKind.REFUSE)
+        await net.cut("pair", between(N1, N2), CutKind.REFUSE)
         await net.mesh.reset()
     assert await proxy_api.proxies() == before
 
@@ -377,7 +384,7 @@ async def test_nothing_is_left_of_a_mesh_whose_user_failed(proxy_api: ToxiproxyC
 
     async def fail() -> None:
         async with network(proxy_api) as net:
-            await net.mesh.cut("pair", between(N1, N2), CutKind.STALL)
+            await net.cut("pair", between(N1, N2), CutKind.STALL)
             raise RuntimeError("an experiment's own")
 
     with pytest.raises(RuntimeError, match="an experiment's own"):
@@ -389,13 +396,11 @@ async def test_a_bypassed_link_ignores_every_fault_and_the_mesh_does_not_notice(
     proxy_api: ToxiproxyClient,
 ) -> None:
     async with network(proxy_api, bypassed=[Link(N1, N3)]) as net:
-        await net.mesh.cut("halves", split(([N1, N2], [N3, N4])), CutKind.DROP)
+        await net.cut("halves", split(([N1, N2], [N3, N4])), CutKind.DROP)
         assert await net.reached() == {(N1, N2), (N2, N1), (N3, N4), (N4, N3), (N1, N3)}
 
 
 async def test_what_does_not_exist_is_refused(net: Network, proxy_api: ToxiproxyClient) -> None:
-    with pytest.raises(SettingError, match="no fault 'b'"):
-        await net.mesh.heal("b")
     with pytest.raises(SettingError, match="n1>n9"):
         await toxify(net.mesh, "wan", [Link(N1, "n9")], latency(UP, 5))
     for nodes, clients in (([N1, N1], []), ([N1], ["n1"]), ([NodeId("a/b")], [])):
@@ -414,11 +419,11 @@ async def test_the_bytes_of_a_link_are_those_that_came_back_on_it(net: Network) 
         return (await net.mesh.link_bytes())[link]
 
     await eventually_is(lambda: carried("n1>n2"), len(ECHO_FRAME))
-    await net.mesh.cut("mute", replies_only(one_way([N2], [N1])), CutKind.DROP)
+    await net.cut("mute", replies_only(one_way([N2], [N1])), CutKind.DROP)
     assert await connection.ask() is ProbeAnswer.SILENCE
     assert await carried("n1>n2") == len(ECHO_FRAME)
     connection.close()
-    await net.mesh.heal("mute")
+    await net.heal("mute")
     assert await net.ask(N1, N2) is ProbeAnswer.OK
     await eventually_is(lambda: carried("n1>n2"), 2 * len(ECHO_FRAME))
     assert await carried("n2>n1") == 0

@@ -100,14 +100,17 @@ async def test_a_stall_makes_the_sender_wait_and_loses_nothing():
 async def test_other_sites_and_malformed_requests_change_nothing(tmp_path):
     proxy = {"name": "a", "listen": f"{HOST}:70000", "upstream": "", "enabled": True}
     async with make_relay_server(tmp_path) as server:
-        url, before = f"http://{server.api.address}/proxies", await server.api.proxies()
+        url, before = f"http://{server.api.address}/populate", await server.api.proxies()
         for status, request in [
             (
                 403,
-                {"json": proxy | {"enabled": False}, "headers": {"Origin": "http://shop.example"}},
+                {
+                    "json": [proxy | {"enabled": False}],
+                    "headers": {"Origin": "http://shop.example"},
+                },
             ),
-            (400, {"json": proxy}),
-            (400, {"json": []}),
+            (400, {"json": [proxy]}),
+            (400, {"json": {}}),
             (400, {"data": b"\xff"}),
         ]:
             async with aiohttp.request("POST", url, **request) as response:

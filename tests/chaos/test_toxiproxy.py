@@ -12,7 +12,9 @@ from pathlib import Path
 import pytest
 
 from chaos.clusters.local.ports import free_ports
+from chaos.clusters.proxies import mesh
 from chaos.clusters.proxies.probes import (
+    ANSWER_S_MAX,
     PRIMITIVES,
     PROBE_NAMES,
     EchoServer,
@@ -24,7 +26,7 @@ from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.clusters.proxies.toxiproxy.server import VERSION, ProxyServer, ToxiproxyServer
 from chaos.errors import MeshError
-from chaos.faults.links import AddToxic, LinkState, RemoveToxic, Stream, latency
+from chaos.faults.links import AddToxic, LinkEffect, RemoveToxic, Stream, latency
 from dynamo.core.ids import Address
 from tests.chaos.conftest import NOWHERE
 from tests.cluster.harness import eventually, is_alive
@@ -38,18 +40,18 @@ HOST = "127.0.0.1"
 
 
 async def test_it_breaks_connections_as_the_experiments_rely_on(proxy_api: ToxiproxyClient) -> None:
+    before = await proxy_api.proxies()
     probes = await run_probes(proxy_api)
     assert [probe.name for probe in probes] == list(PROBE_NAMES)
     assert [f"{probe.name}: {probe.description}" for probe in probes if not probe.passed] == []
-    assert not [name for name in await proxy_api.proxies() if name.startswith("probe")]
+    assert await proxy_api.proxies() == before
 
 
 async def test_a_fault_that_does_nothing_is_not_taken_for_one_that_works(
     proxy_api: ToxiproxyClient,
 ) -> None:
-    ports = free_ports(2)
-    async with EchoServer.on_ports(proxy_api, (ports[0], ports[1])) as echo:
-        seen = await observe_fault(echo, LinkState())
+    async with EchoServer().running(proxy_api) as echo:
+        seen = await observe_fault(echo, LinkEffect(), ANSWER_S_MAX)
     assert not any(primitive.matches(seen) for primitive in PRIMITIVES)
 
 
@@ -64,6 +66,15 @@ async def test_a_primitive_that_is_broken_fails_its_probe(
         await run_probes(proxy_api, ["refuse"])
 
 
+async def test_where_a_port_was_taken_meanwhile_others_are_tried(proxy_api, monkeypatch):
+    (taken,), asked = free_ports(1), []
+    monkeypatch.setattr(mesh, "free_ports", lambda count, avoid: asked.append(count) or (taken,))
+    async with listening(taken, lambda _r, _w: asyncio.sleep(0)):
+        with pytest.raises(MeshError, match=r"the links could not be tried: .*already in use"):
+            await run_probes(proxy_api, ["refuse"])
+    assert asked == [1, 1, 1]
+
+
 async def test_a_delay_keeps_the_order_and_does_not_slow_a_large_transfer(proxy_api):
     content, ports = random.Random(1).randbytes(4 << 20), free_ports(2)
 
@@ -73,7 +84,7 @@ async def test_a_delay_keeps_the_order_and_does_not_slow_a_large_transfer(proxy_
 
     async with listening(ports[0], send_all) as upstream:
         spec = ProxySpec("a", Address(HOST, ports[1]), upstream)
-        await proxy_api.create(spec)
+        await proxy_api.populate([spec])
         await proxy_api.apply("a", AddToxic("slow", latency(Stream.DOWNSTREAM, 300, 100)))
         reader, writer = await asyncio.open_connection(*spec.listen)
         with closing(writer):
@@ -83,7 +94,7 @@ async def test_a_delay_keeps_the_order_and_does_not_slow_a_large_transfer(proxy_
 
 async def test_a_connection_to_a_server_that_is_down_is_closed(proxy_api):
     listen, upstream = (Address(HOST, port) for port in free_ports(2))
-    await proxy_api.create(ProxySpec("a", listen, upstream))
+    await proxy_api.populate([ProxySpec("a", listen, upstream)])
     reader, writer = await asyncio.open_connection(*listen)
     with closing(writer):
         assert await asyncio.wait_for(reader.read(), 10) == b""
@@ -96,7 +107,7 @@ async def test_it_says_what_it_refuses_and_why(proxy_api: ToxiproxyClient) -> No
     (port,) = free_ports(1)
     spec = ProxySpec("a", Address(HOST, port), Address(HOST, 1))
     slow = AddToxic("slow", latency(Stream.UPSTREAM, 5))
-    await proxy_api.create(spec)
+    await proxy_api.populate([spec])
     await proxy_api.apply("a", slow)
     with pytest.raises(MeshError, match="toxic already exists"):
         await proxy_api.apply("a", slow)
@@ -105,22 +116,13 @@ async def test_it_says_what_it_refuses_and_why(proxy_api: ToxiproxyClient) -> No
     with pytest.raises(MeshError, match="proxy not found"):
         await proxy_api.apply("b", slow)
     with pytest.raises(MeshError, match="address already in use"):
-        await proxy_api.create(replace_name(spec, "c"))
+        await proxy_api.populate([replace_name(spec, "c")])
     with pytest.raises(MeshError, match="'a/b' cannot name"):
-        await proxy_api.create(replace_name(spec, "a/b"))
+        await proxy_api.populate([replace_name(spec, "a/b")])
 
 
 def replace_name(spec: ProxySpec, name: str) -> ProxySpec:
     return spec._replace(name=name)
-
-
-async def test_to_create_what_is_there_makes_it_anew(proxy_api: ToxiproxyClient) -> None:
-    (port,) = free_ports(1)
-    spec = ProxySpec("a", Address(HOST, port), Address(HOST, 1))
-    await proxy_api.create(spec)
-    await proxy_api.apply("a", AddToxic("slow", latency(Stream.UPSTREAM, 5)))
-    await proxy_api.create(spec)
-    assert (await proxy_api.proxies())["a"] == (spec, LinkState())
 
 
 async def test_of_several_proxies_all_or_none_are_made(proxy_api: ToxiproxyClient) -> None:
@@ -227,7 +229,7 @@ async def test_two_servers_of_one_process_do_not_mix(toxiproxy_bin: Path, tmp_pa
     ):
         assert a.version == b.version == VERSION
         spec = ProxySpec("only-a", Address(HOST, *free_ports(1)), Address(HOST, 1))
-        await a.api.create(spec)
+        await a.api.populate([spec])
         assert "only-a" in await a.api.proxies()
         assert "only-a" not in await b.api.proxies()
 

@@ -1,9 +1,9 @@
 """The network of a cluster under test: a proxy for each directed link, and faults that compose.
 
     async with Mesh(api, nodes, clients, clock_s=...) as mesh:
-        ... nodes dial mesh.peer_addresses(node), clients ask mesh.url(client, node)
-        edge = await mesh.cut("halves", split((["n1", "n2"], ["n3", "n4", "n5"])), CutKind.DROP)
-        edge = await mesh.heal("halves")
+        ... nodes dial mesh.peer_addresses(node), clients dial mesh.dialled(Link(client, node))
+        edge = await mesh.apply("halves", cut(split(sides), CutKind.DROP, mesh.links))
+        edge = await mesh.apply("halves", LinkEffect())
 
 Faults have names and can overlap. A link that two faults break heals when both have ended. After
 each change all proxies are read back, and any difference from the plan is a `MeshError`.
@@ -12,7 +12,6 @@ each change all proxies are read back, and any difference from the plan is a `Me
 import asyncio
 import secrets
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from types import TracebackType
 from typing import Final, NamedTuple, Self
 
 from chaos.checkers.recordings.recording import TimeBounds
@@ -21,19 +20,7 @@ from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, task_group
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.clusters.proxies.toxiproxy.traffic import ByteCounter, open_connections
 from chaos.errors import MeshError, SettingError
-from chaos.faults.links import (
-    CutKind,
-    Direction,
-    Link,
-    LinkEffect,
-    LinkState,
-    Step,
-    after,
-    all_links,
-    cut,
-    state,
-    steps,
-)
+from chaos.faults.links import Link, LinkEffect, LinkState, Step, after, all_links, state, steps
 from dynamo.core.ids import Address, NodeId, is_node_id
 
 _FLUSH_S: Final = 0.1
@@ -65,6 +52,7 @@ class Mesh:
 
     Attributes:
         links: all links.
+        client_links: those that begin at a client.
         bypassed: links that dial the node directly, to test that the lab detects a leak.
     """
 
@@ -90,38 +78,24 @@ class Mesh:
         self._ports = {node.node: node for node in nodes}
         _require_names([node.node for node in nodes], clients)
         self.links = all_links(self._ports, clients)
+        self.client_links = self.links - all_links(self._ports)
         self.bypassed = frozenset(bypassed)
-        if not self.bypassed <= self.links:
-            raise SettingError(f"no such links: {_listed(self.bypassed - self.links)}")
+        self._require_links(self.bypassed)
         self._api = api
         self._taken = {*avoid, *(port for one in nodes for port in (one.rpc_port, one.http_port))}
         self._routes = routes or {}
         self._clock_s = clock_s
-        self._clients = frozenset(clients)
         self._prefix = f"lab-{secrets.token_hex(4)}"
         self._specs: dict[Link, ProxySpec] = {}
         self._effects: dict[str, LinkEffect] = {}
         self._one_at_a_time = asyncio.Lock()
         self._carried = ByteCounter()
 
+    def _require_links(self, links: frozenset[Link]) -> None:
+        if unknown := links - self.links:
+            raise SettingError(f"no such links: {_listed(unknown)}")
+
     async def __aenter__(self) -> Self:
-        await self._create()
-        return self
-
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        names, self._specs = [spec.name for spec in self._specs.values()], {}
-        try:
-            await self._api.delete(names)
-        except MeshError:
-            if exc is None:  # an earlier error is the more useful one
-                raise
-
-    async def _create(self) -> None:
         for attempt in range(_PORT_TRIES):
             ports = free_ports(len(self.links), avoid=self._taken)
             specs = {
@@ -135,11 +109,20 @@ class Mesh:
                     raise
             else:
                 self._specs = specs
-                return
+                break
+        return self
+
+    async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        names, self._specs = [spec.name for spec in self._specs.values()], {}
+        try:
+            await self._api.delete(names)
+        except MeshError:
+            if exc_type is None:  # an earlier error is the more useful one
+                raise
 
     def _spec(self, link: Link, port: int) -> ProxySpec:
         node = self._ports[NodeId(link.target)]
-        usual = Route(node.http_port if link.source in self._clients else node.rpc_port)
+        usual = Route(node.http_port if link in self.client_links else node.rpc_port)
         upstream, listen = self._routes.get(link, usual)
         name = f"{self._prefix}.{link.source}~{link.target}"
         return ProxySpec(name, listen or Address(HOST, port), Address(HOST, upstream))
@@ -148,72 +131,32 @@ class Mesh:
         """The proxy addresses at which the node reaches the others."""
         return {other: self.dialled(Link(node, other)) for other in self._ports if other != node}
 
-    def url(self, client: str, node: NodeId, scheme: str = "http") -> str:
-        """The proxy address at which the client reaches the node."""
-        return f"{scheme}://{self.dialled(Link(client, node))}"
-
     def dialled(self, link: Link) -> Address:
         """The address at which a link begins."""
         spec = self._specs[link]
         return spec.upstream if link in self.bypassed else spec.listen
 
-    @property
-    def node_links(self) -> frozenset[Link]:
-        """All links between nodes."""
-        return frozenset(link for link in self.links if link.source not in self._clients)
-
-    @property
-    def client_links(self) -> frozenset[Link]:
-        """All links of clients."""
-        return self.links - self.node_links
-
-    async def cut(self, name: str, ways: Iterable[Direction], kind: CutKind) -> TimeBounds:
-        """Let nothing pass on these ways, until `heal(name)`.
-
-        Raises:
-            SettingError: see `links.cut`.
-            MeshError: it did not come about.
-        """
-        return await self.apply(name, cut(frozenset(ways), kind, self.links))
-
     async def apply(self, name: str, effect: LinkEffect) -> TimeBounds:
-        """Begin a fault, or replace the one of this name.
+        """Begin a fault, or replace the one of this name. An empty effect ends it.
+
+        If a stall ends, its bytes are delivered before this returns.
 
         Raises:
             SettingError: it is about links that do not exist.
             MeshError: it did not come about.
         """
-        if not effect.links <= self.links:
-            raise SettingError(f"no such links: {_listed(effect.links - self.links)}")
+        self._require_links(effect.links)
         return await self._change(lambda: self._effects.update({name: effect}))
 
-    async def heal(self, name: str) -> TimeBounds:
-        """End a fault. Links that another fault also breaks stay broken.
-
-        Stalled bytes are delivered before this returns.
-
-        Raises:
-            SettingError: there is no such fault.
-            MeshError: it is not over.
-        """
-        if name not in self._effects:
-            raise SettingError(f"no fault {name!r} to heal, of {sorted(self._effects)}")
-        return await self._change(lambda: self._effects.pop(name))
-
     async def reset(self) -> TimeBounds:
-        """End all faults.
-
-        Raises:
-            MeshError: they are not over.
-        """
+        """End all faults. Raises `MeshError` if they are not over."""
         return await self._change(self._effects.clear)
 
     async def _change(self, edit: Callable[[], object]) -> TimeBounds:
         async with self._one_at_a_time:
             edit()
             wanted = {link: state(link, self._effects.values()) for link in self._specs}
-            actual = await self._read()
-            edge, actual = await self._round(actual, wanted)
+            edge, actual = await self._round(await self._read(), wanted)
             for _ in range(_ROUNDS_MAX):
                 if not _plan(actual, wanted):
                     return edge
@@ -244,12 +187,11 @@ class Mesh:
     async def _read(self) -> dict[Link, LinkState]:
         """The state of each link, read from the server."""
         proxies = await self._api.proxies()
-        found = {link: proxies.get(spec.name) for link, spec in self._specs.items()}
         states: dict[Link, LinkState] = {}
-        for link, proxy in found.items():
-            if proxy is None or proxy.spec != self._specs[link]:
+        for link, spec in self._specs.items():
+            if spec.name not in proxies or proxies[spec.name].spec != spec:
                 raise MeshError(f"somebody else changed or removed the proxy of {link}")
-            states[link] = proxy.state
+            states[link] = proxies[spec.name].state
         return states
 
     async def states(self) -> dict[Link, LinkState]:

@@ -7,41 +7,19 @@ the old connection again after the fault.
 
 import asyncio
 import enum
-import secrets
-from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
-from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass, field, replace
-from functools import partial
-from types import TracebackType
-from typing import Final, Self
+from collections.abc import AsyncIterator, Collection
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple, Self
 
 from chaos.checkers.recordings.recording import Probe
-from chaos.clusters.local.ports import HOST, free_ports
+from chaos.clusters.local.ports import HOST
+from chaos.clusters.proxies.mesh import Mesh, NodePorts
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, task_group
-from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.errors import MeshError
-from chaos.faults.links import (
-    CutKind,
-    Direction,
-    Link,
-    LinkState,
-    Step,
-    Stream,
-    Toxic,
-    TrafficKind,
-    after,
-    bandwidth,
-    cut,
-    disturb,
-    latency,
-    limit_data,
-    reset_peer,
-    slicer,
-    state,
-    steps,
-    timeout,
-)
-from dynamo.core.ids import Address
+from chaos.faults import links
+from chaos.faults.links import CutKind, Direction, Link, LinkEffect, Stream, Toxic
+from dynamo.core.ids import Address, NodeId
 
 ECHO_FRAME: Final = b"8 bytes."
 
@@ -56,17 +34,12 @@ PROBES_S_MAX: Final = 45.0
 _OPEN_S_MAX: Final = 5.0
 """The timeout for an answer that must come, even on a busy machine."""
 
-_PORT_TRIES: Final = 3
-_FLUSH_S: Final = 0.1
 _LISTEN_S: Final = 0.05
-_LINK: Final = Link("probe", "scratch")
 _TORN_BYTES: Final = 6
 
-_LATENCY_MS: Final = 60
-_BIG_BYTES: Final = 20_000
-_KB_PER_S: Final = 100
-_SLICE_BYTES: Final = 64
-_SLICE_US: Final = 10_000
+_LINK: Final = Link("probe", "echo")
+_REQUESTS, _REPLIES = Direction("probe", "echo"), Direction("echo", "probe")
+_UP, _DOWN = Stream.UPSTREAM, Stream.DOWNSTREAM
 
 
 class ProbeAnswer(enum.StrEnum):
@@ -89,9 +62,13 @@ class ProbeAnswer(enum.StrEnum):
     """No connection was made."""
 
 
+_OK, _SILENCE, _CLOSED = ProbeAnswer.OK, ProbeAnswer.SILENCE, ProbeAnswer.CLOSED
+_RESET, _TORN, _REFUSED = ProbeAnswer.RESET, ProbeAnswer.TORN, ProbeAnswer.REFUSED
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProbeResult:
-    """What one fault looked like.
+    """What one fault looked like. The defaults are those of a link that drops all bytes.
 
     Attributes:
         busy: of a request on a connection that was there before.
@@ -103,13 +80,13 @@ class ProbeResult:
         healed: of a request on the old connection, once the fault was over.
     """
 
-    busy: ProbeAnswer
-    idle: ProbeAnswer
-    connecting: ProbeAnswer
-    fresh: ProbeAnswer
-    done: int
-    done_later: int
-    healed: ProbeAnswer
+    busy: ProbeAnswer = _SILENCE
+    idle: ProbeAnswer = _SILENCE
+    connecting: ProbeAnswer = _OK
+    fresh: ProbeAnswer = _SILENCE
+    done: int = 0
+    done_later: int = 0
+    healed: ProbeAnswer = _CLOSED
 
     def __str__(self) -> str:
         return (
@@ -119,19 +96,14 @@ class ProbeResult:
         )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LinkPrimitive:
+class LinkPrimitive(NamedTuple):
     """One way to break a link, and what must be seen then.
 
-    Attributes:
-        name: e.g. `drop requests`.
-        broken: what the link is like.
-        expected: what must be seen.
-        may_reset: a request may see a reset where an end is expected.
+    With `may_reset`, a request may see a reset where an end is expected.
     """
 
     name: str
-    broken: LinkState
+    effect: LinkEffect
     expected: ProbeResult
     may_reset: bool = False
 
@@ -158,134 +130,116 @@ class LinkPrimitive:
             (seen.fresh, expected.fresh),
         )
         return (
-            any(got in _THROUGH and got is not due for got, due in answers)
+            any(got in (_OK, _TORN) and got is not due for got, due in answers)
             or seen.done > expected.done
             or seen.done + seen.done_later > expected.done + expected.done_later
         )
 
-
-_THROUGH: Final = frozenset({ProbeAnswer.OK, ProbeAnswer.TORN})
-"""Answers in which at least some bytes arrived."""
+    async def probe(self, echo: "EchoServer") -> Probe:
+        """Observe the fault, and again with more patience if a busy machine may have spoiled it."""
+        for timeout_s in (ANSWER_S_MAX, *RETRY_TIMEOUTS_S):
+            seen = await observe_fault(echo, self.effect, timeout_s)
+            if (passed := self.matches(seen)) or self.shows_leak(seen):
+                break
+        message = f"as expected: {seen}" if passed else f"expected {self.expected}; seen {seen}"
+        return Probe(name=self.name, passed=passed, description=message)
 
 
 def _reset_as_closed(answer: ProbeAnswer) -> ProbeAnswer:
-    return ProbeAnswer.CLOSED if answer is ProbeAnswer.RESET else answer
+    return _CLOSED if answer is _RESET else answer
 
 
-def _cut_state(kind: CutKind, *streams: Stream) -> LinkState:
-    directions = {
-        Stream.UPSTREAM: Direction(_LINK.source, _LINK.target, TrafficKind.REQUESTS),
-        Stream.DOWNSTREAM: Direction(_LINK.target, _LINK.source, TrafficKind.REPLIES),
-    }
-    return state(_LINK, [cut([directions[stream] for stream in streams], kind, [_LINK])])
+class Slowdown(NamedTuple):
+    """A toxic, and the least time that an exchange of `size_bytes` must take under it."""
+
+    name: str
+    toxic: Toxic
+    size_bytes: int
+    least_ms: int
+    description: str
+
+    async def probe(self, echo: "EchoServer") -> Probe:
+        """Measure how long it takes until all bytes have come back."""
+        clock_s = asyncio.get_running_loop().time
+        connection = await echo.connect()
+        await echo.apply(_toxics(self.toxic))
+        began_s = clock_s()
+        await connection.send(bytes(self.size_bytes))
+        answer = await connection.receive(self.size_bytes, PROBES_S_MAX)
+        took_ms = (clock_s() - began_s) * 1000
+        if answer is not _OK:
+            raise MeshError(f"a slowed exchange had the answer: {answer}")
+        await echo.apply(LinkEffect())
+        message = f"{self.description}: took {took_ms:.0f} ms, expected at least {self.least_ms} ms"
+        return Probe(name=self.name, passed=took_ms >= self.least_ms, description=message)
 
 
-def _state_with(*toxics: Toxic) -> LinkState:
-    return state(_LINK, [disturb("probe", [_LINK], toxics)])
+def _cut(kind: CutKind, *directions: Direction) -> LinkEffect:
+    return links.cut(directions, kind, [_LINK])
 
 
-_UP, _DOWN = Stream.UPSTREAM, Stream.DOWNSTREAM
-_OK, _SILENCE, _CLOSED = ProbeAnswer.OK, ProbeAnswer.SILENCE, ProbeAnswer.CLOSED
-
-
-def _expect_silence(*, done: int, done_later: int = 0, healed: ProbeAnswer) -> ProbeResult:
-    return ProbeResult(
-        busy=_SILENCE,
-        idle=_SILENCE,
-        connecting=_OK,
-        fresh=_SILENCE,
-        done=done,
-        done_later=done_later,
-        healed=healed,
-    )
-
-
-def _expect_break(
-    busy: ProbeAnswer, fresh: ProbeAnswer, *, done: int, idle: ProbeAnswer = _SILENCE
-) -> ProbeResult:
-    return ProbeResult(
-        busy=busy,
-        idle=idle,
-        connecting=_OK,
-        fresh=fresh,
-        done=done,
-        done_later=0,
-        healed=_CLOSED,
-    )
+def _toxics(*toxics: Toxic) -> LinkEffect:
+    return links.disturb("probe", [_LINK], toxics)
 
 
 PRIMITIVES: Final = (
     LinkPrimitive(
-        name="refuse",
-        broken=_cut_state(CutKind.REFUSE, _UP),
-        expected=ProbeResult(
-            busy=_CLOSED,
-            idle=_CLOSED,
-            connecting=ProbeAnswer.REFUSED,
-            fresh=ProbeAnswer.REFUSED,
-            done=0,
-            done_later=0,
-            healed=_CLOSED,
-        ),
+        "refuse",
+        _cut(CutKind.REFUSE, _REQUESTS),
+        ProbeResult(busy=_CLOSED, idle=_CLOSED, connecting=_REFUSED, fresh=_REFUSED),
+    ),
+    LinkPrimitive("drop requests", _cut(CutKind.DROP, _REQUESTS), ProbeResult()),
+    LinkPrimitive("drop replies", _cut(CutKind.DROP, _REPLIES), ProbeResult(done=2)),
+    LinkPrimitive("drop both", _cut(CutKind.DROP, _REQUESTS, _REPLIES), ProbeResult()),
+    LinkPrimitive(
+        "stall requests", _cut(CutKind.STALL, _REQUESTS), ProbeResult(done_later=2, healed=_OK)
+    ),
+    LinkPrimitive("stall replies", _cut(CutKind.STALL, _REPLIES), ProbeResult(done=2, healed=_OK)),
+    LinkPrimitive(
+        "stall both",
+        _cut(CutKind.STALL, _REQUESTS, _REPLIES),
+        ProbeResult(done_later=2, healed=_OK),
     ),
     LinkPrimitive(
-        name="drop requests",
-        broken=_cut_state(CutKind.DROP, _UP),
-        expected=_expect_silence(done=0, healed=_CLOSED),
-    ),
-    LinkPrimitive(
-        name="drop replies",
-        broken=_cut_state(CutKind.DROP, _DOWN),
-        expected=_expect_silence(done=2, healed=_CLOSED),
-    ),
-    LinkPrimitive(
-        name="drop both",
-        broken=_cut_state(CutKind.DROP, _UP, _DOWN),
-        expected=_expect_silence(done=0, healed=_CLOSED),
-    ),
-    LinkPrimitive(
-        name="stall requests",
-        broken=_cut_state(CutKind.STALL, _UP),
-        expected=_expect_silence(done=0, done_later=2, healed=_OK),
-    ),
-    LinkPrimitive(
-        name="stall replies",
-        broken=_cut_state(CutKind.STALL, _DOWN),
-        expected=_expect_silence(done=2, healed=_OK),
-    ),
-    LinkPrimitive(
-        name="stall both",
-        broken=_cut_state(CutKind.STALL, _UP, _DOWN),
-        expected=_expect_silence(done=0, done_later=2, healed=_OK),
-    ),
-    LinkPrimitive(
-        name="close after a while",
-        broken=_state_with(timeout(_UP, 50), timeout(_DOWN, 50)),
-        expected=_expect_break(_CLOSED, _CLOSED, done=0, idle=_CLOSED),
+        "close after a while",
+        _toxics(links.timeout(_UP, 50), links.timeout(_DOWN, 50)),
+        ProbeResult(busy=_CLOSED, idle=_CLOSED, fresh=_CLOSED),
         may_reset=True,
     ),
     LinkPrimitive(
-        name="reset at requests",
-        broken=_state_with(reset_peer(_UP)),
-        expected=_expect_break(_CLOSED, ProbeAnswer.RESET, done=0),
+        "reset at requests", _toxics(links.reset_peer(_UP)), ProbeResult(busy=_CLOSED, fresh=_RESET)
     ),
     LinkPrimitive(
-        name="reset at replies",
-        broken=_state_with(reset_peer(_DOWN)),
-        expected=_expect_break(_CLOSED, ProbeAnswer.RESET, done=2),
+        "reset at replies",
+        _toxics(links.reset_peer(_DOWN)),
+        ProbeResult(busy=_CLOSED, fresh=_RESET, done=2),
     ),
     LinkPrimitive(
-        name="torn requests",
-        broken=_state_with(limit_data(_UP, _TORN_BYTES)),
-        expected=_expect_break(_CLOSED, _CLOSED, done=0),
+        "torn requests",
+        _toxics(links.limit_data(_UP, _TORN_BYTES)),
+        ProbeResult(busy=_CLOSED, fresh=_CLOSED),
     ),
     LinkPrimitive(
-        name="torn replies",
-        broken=_state_with(limit_data(_DOWN, _TORN_BYTES)),
-        expected=_expect_break(ProbeAnswer.TORN, ProbeAnswer.TORN, done=2),
+        "torn replies",
+        _toxics(links.limit_data(_DOWN, _TORN_BYTES)),
+        ProbeResult(busy=_TORN, fresh=_TORN, done=2),
     ),
 )
 """What Toxiproxy 2.12 was seen to do to connections (asyncio, Linux)."""
+
+_SLOWDOWNS: Final = (
+    Slowdown("latency", links.latency(_UP, 60), len(ECHO_FRAME), 60, "60 ms on requests"),
+    # Less than 200 ms, since the last piece goes out before its time is up.
+    Slowdown("bandwidth", links.bandwidth(_UP, 100), 20_000, 160, "20000 bytes at 100 kB/s"),
+    # Slices may be joined again on their way, so only the 14 pauses between them can be seen.
+    Slowdown(
+        "slices", links.slicer(_UP, 64, delay_us=10_000), 1000, 140, "1000 bytes in slices of 64"
+    ),
+)
+
+_PROBES: Final = {row.name: row.probe for row in PRIMITIVES + _SLOWDOWNS}
+
+PROBE_NAMES: Final = tuple(_PROBES)
 
 
 class ProbeConnection:
@@ -307,9 +261,9 @@ class ProbeConnection:
             self._writer.write(ECHO_FRAME)
             await self._writer.drain()
         except ConnectionError:
-            return ProbeAnswer.CLOSED  # it ended before: that it did so by a reset is no news
+            return _CLOSED  # it ended before: that it did so by a reset is no news
         answer = await self.receive(len(ECHO_FRAME) * self._unanswered, timeout_s)
-        if answer is ProbeAnswer.OK:
+        if answer is _OK:
             self._unanswered = 0
         return answer
 
@@ -324,124 +278,67 @@ class ProbeConnection:
             async with asyncio.timeout(timeout_s):
                 await self._reader.readexactly(count)
         except TimeoutError:
-            return ProbeAnswer.SILENCE
+            return _SILENCE
         except asyncio.IncompleteReadError as error:
-            return ProbeAnswer.TORN if error.partial else ProbeAnswer.CLOSED
+            return _TORN if error.partial else _CLOSED
         except ConnectionError:
-            return ProbeAnswer.RESET
-        return ProbeAnswer.OK
+            return _RESET
+        return _OK
 
     def close(self) -> None:
         self._writer.transport.abort()
 
 
-@dataclass(slots=True, kw_only=True)
 class EchoServer:
-    """A server that sends back what it gets, behind a proxy of its own.
+    """A server that sends back what it gets, behind a mesh of one link.
 
     Attributes:
-        api: of the Toxiproxy server.
-        spec: its proxy.
         done: whole frames that it has got.
     """
 
-    api: ToxiproxyClient
-    spec: ProxySpec
-    done: int = 0
-    _server: asyncio.Server | None = None
-    _connections: list[ProbeConnection] = field(default_factory=list)
-    _writers: list[asyncio.StreamWriter] = field(default_factory=list)
+    def __init__(self) -> None:
+        self.done = 0
+        self._cleanup = AsyncExitStack()
 
-    @classmethod
-    def on_ports(cls, api: ToxiproxyClient, ports: tuple[int, int]) -> Self:
-        """A server and its proxy on these two ports, not started."""
-        listen, upstream = (Address(HOST, port) for port in ports)
-        return cls(api=api, spec=ProxySpec(f"probe-{secrets.token_hex(6)}", listen, upstream))
-
-    async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._serve, *self.spec.upstream)
-        try:
-            await self.api.create(self.spec)
-        except BaseException:
-            await self._close()
-            raise
-        return self
-
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        try:
-            await self.api.delete([self.spec.name])
-        finally:
-            await self._close()
-
-    async def _close(self) -> None:
-        assert self._server is not None
-        for connection in self._connections:
-            connection.close()
-        self._server.close()
-        for writer in self._writers:
-            writer.transport.abort()
-        await self._server.wait_closed()
+    @asynccontextmanager
+    async def running(self, api: ToxiproxyClient) -> AsyncIterator[Self]:
+        """Serve during the block, through a proxy of the server of `api`."""
+        async with await asyncio.start_server(self._serve, HOST, 0) as server, self._cleanup:
+            port = server.sockets[0].getsockname()[1]
+            node = NodePorts(NodeId(_LINK.target), port, port)
+            self._mesh = Mesh(api, [node], [_LINK.source], clock_s=asyncio.get_running_loop().time)
+            async with self._mesh:
+                yield self
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._writers.append(writer)
+        self._cleanup.callback(writer.transport.abort)
         held = 0
-        try:
+        with closing(writer), suppress(ConnectionError):
             while piece := await reader.read(65_536):
-                held += len(piece)
-                frames, held = divmod(held, len(ECHO_FRAME))
+                frames, held = divmod(held + len(piece), len(ECHO_FRAME))
                 self.done += frames
                 writer.write(ECHO_FRAME * frames)
                 await writer.drain()
-        except ConnectionError:
-            pass  # that is what it is for
-        finally:
-            writer.close()
 
     async def connect(self) -> ProbeConnection:
         """A new connection through the proxy, closed in the end."""
-        connection = await ProbeConnection.open(self.spec.listen)
-        self._connections.append(connection)
+        connection = await ProbeConnection.open(self._mesh.dialled(_LINK))
+        self._cleanup.callback(connection.close)
         return connection
 
-    async def set_link_state(self, wanted: LinkState) -> None:
-        """Bring the proxy to this state, as the mesh does.
-
-        Raises:
-            MeshError: it did not come about.
-        """
-        actual = await self._state()
-        while todo := steps(actual, wanted):
-            await self._apply_steps(todo)
-            expected, actual = after(actual, todo), await self._state()
-            if actual != expected:
-                raise MeshError(f"the server took {todo} and has {actual}")
-            if steps(actual, wanted):
-                await asyncio.sleep(_FLUSH_S)
-
-    async def _apply_steps(self, todo: Iterable[Step]) -> None:
-        for step in todo:
-            await self.api.apply(self.spec.name, step)
-
-    async def _state(self) -> LinkState:
-        proxies = await self.api.proxies()
-        return proxies[self.spec.name].state
+    async def apply(self, effect: LinkEffect) -> None:
+        """Make this the link's only fault. Raises `MeshError` if it does not come about."""
+        await self._mesh.apply("probe", effect)
 
 
-async def observe_fault(
-    echo: EchoServer, broken: LinkState, timeout_s: float = ANSWER_S_MAX
-) -> ProbeResult:
+async def observe_fault(echo: EchoServer, effect: LinkEffect, timeout_s: float) -> ProbeResult:
     """Apply a fault and observe it, waiting `timeout_s` for each answer."""
     busy, idle = await echo.connect(), await echo.connect()
     for connection in (busy, idle):
-        if (answer := await connection.ask(_OPEN_S_MAX)) is not ProbeAnswer.OK:
+        if (answer := await connection.ask(_OPEN_S_MAX)) is not _OK:
             raise MeshError(f"a request through an open proxy had the answer: {answer}")
     before = echo.done
-    await echo.set_link_state(broken)
+    await echo.apply(effect)
     # The listener also hears what comes of waiting: a fault may take its time.
     of_busy, of_idle, (connecting, fresh) = await asyncio.gather(
         busy.ask(timeout_s),
@@ -449,10 +346,10 @@ async def observe_fault(
         _try_new_connection(echo, timeout_s),
     )
     during = echo.done
-    await echo.set_link_state(LinkState())
+    await echo.apply(LinkEffect())
     healed = await busy.ask(_OPEN_S_MAX)
     # The last is the one that has just been asked.
-    later = echo.done - during - (healed is ProbeAnswer.OK)
+    later = echo.done - during - (healed is _OK)
     return ProbeResult(
         busy=of_busy,
         idle=of_idle,
@@ -470,116 +367,23 @@ async def _try_new_connection(
     try:
         connection = await echo.connect()
     except ConnectionRefusedError:
-        return ProbeAnswer.REFUSED, ProbeAnswer.REFUSED
-    return ProbeAnswer.OK, await connection.ask(timeout_s)
-
-
-async def _probe_primitive(primitive: LinkPrimitive, echo: EchoServer) -> Probe:
-    seen = await observe_fault(echo, primitive.broken)
-    for timeout_s in RETRY_TIMEOUTS_S:
-        if primitive.matches(seen) or primitive.shows_leak(seen):
-            break
-        seen = await observe_fault(echo, primitive.broken, timeout_s)
-    passed = primitive.matches(seen)
-    message = f"as expected: {seen}" if passed else f"expected {primitive.expected}; seen {seen}"
-    return Probe(name=primitive.name, passed=passed, description=message)
-
-
-async def _probe_latency(echo: EchoServer) -> Probe:
-    took_s = await _exchange_s(echo, _state_with(latency(_UP, _LATENCY_MS)), len(ECHO_FRAME))
-    return _check_duration("latency", took_s, _LATENCY_MS / 1000, f"{_LATENCY_MS} ms on requests")
-
-
-async def _probe_bandwidth(echo: EchoServer) -> Probe:
-    took_s = await _exchange_s(echo, _state_with(bandwidth(_UP, _KB_PER_S)), _BIG_BYTES)
-    least_s = _BIG_BYTES / (_KB_PER_S * 1000)
-    # The last piece goes out before its time is up.
-    description = f"{_BIG_BYTES} bytes at {_KB_PER_S} kB/s"
-    return _check_duration("bandwidth", took_s, least_s * 0.8, description)
-
-
-def _check_duration(name: str, took_s: float, least_s: float, description: str) -> Probe:
-    return Probe(
-        name=name,
-        passed=took_s >= least_s,
-        description=f"{description}: took {took_s * 1000:.0f} ms,"
-        f" expected at least {least_s * 1000:.0f} ms",
-    )
-
-
-async def _probe_slices(echo: EchoServer) -> Probe:
-    sliced = slicer(_UP, _SLICE_BYTES, delay_us=_SLICE_US)
-    count = _BIG_BYTES // 20
-    took_s = await _exchange_s(echo, _state_with(sliced), count)
-    # Slices may be joined again on their way, so only the pauses between them can be seen.
-    least_s = (count // _SLICE_BYTES - 1) * _SLICE_US / 1_000_000
-    description = f"{count} bytes in slices of {_SLICE_BYTES}"
-    return _check_duration("slices", took_s, least_s, description)
-
-
-async def _exchange_s(echo: EchoServer, broken: LinkState, count: int) -> float:
-    """How long it takes until so many bytes have come back; at the end the link is open."""
-    connection = await echo.connect()
-    await echo.set_link_state(broken)
-    clock_s = asyncio.get_running_loop().time
-    began_s = clock_s()
-    await connection.send(ECHO_FRAME * (count // len(ECHO_FRAME)))
-    answer = await connection.receive(count // len(ECHO_FRAME) * len(ECHO_FRAME), PROBES_S_MAX)
-    took_s = clock_s() - began_s
-    if answer is not ProbeAnswer.OK:
-        raise MeshError(f"a slowed exchange had the answer: {answer}")
-    await echo.set_link_state(LinkState())
-    return took_s
-
-
-_ProbeFunction = Callable[[EchoServer], Coroutine[None, None, Probe]]
-
-_PROBES: Final[Mapping[str, _ProbeFunction]] = {
-    **{primitive.name: partial(_probe_primitive, primitive) for primitive in PRIMITIVES},
-    "latency": _probe_latency,
-    "bandwidth": _probe_bandwidth,
-    "slices": _probe_slices,
-}
-
-PROBE_NAMES: Final = tuple(_PROBES)
-"""All primitives that can be tried."""
+        return _REFUSED, _REFUSED
+    return _OK, await connection.ask(timeout_s)
 
 
 async def run_probes(
     api: ToxiproxyClient, names: Collection[str] = PROBE_NAMES
 ) -> tuple[Probe, ...]:
-    """Try primitives, all at once, in about a second.
-
-    Args:
-        api: of the server that the run uses.
-        names: which.
+    """Run these probes through the server of `api`, all at once, in about a second.
 
     Raises:
         MeshError: the server or its proxies do not work at all.
     """
-    for _ in range(_PORT_TRIES - 1):
-        with suppress(_PortTaken):
-            return await _run_probes_once(api, names)
-    return await _run_probes_once(api, names)
-
-
-class _PortTaken(MeshError):
-    """Another process took a port after it was found free."""
-
-
-async def _run_probes_once(api: ToxiproxyClient, names: Collection[str]) -> tuple[Probe, ...]:
-    ports = free_ports(2 * len(names))
-    pairs = zip(ports[::2], ports[1::2], strict=True)
     try:
         async with asyncio.timeout(PROBES_S_MAX), AsyncExitStack() as stack:
-            echoes = [await stack.enter_async_context(EchoServer.on_ports(api, p)) for p in pairs]
+            echoes = {n: await stack.enter_async_context(EchoServer().running(api)) for n in names}
             async with task_group() as group:
-                tasks = [
-                    group.create_task(_PROBES[name](echo))
-                    for name, echo in zip(names, echoes, strict=True)
-                ]
+                tasks = [group.create_task(_PROBES[name](echo)) for name, echo in echoes.items()]
     except (TimeoutError, OSError, MeshError) as error:
-        message = f"the links could not be tried: {str(error) or 'timed out'}"
-        taken = "address already in use" in message.lower()
-        raise (_PortTaken if taken else MeshError)(message) from error
+        raise MeshError(f"the links could not be tried: {str(error) or 'timed out'}") from error
     return tuple(task.result() for task in tasks)

@@ -3,7 +3,7 @@
 import asyncio
 import socket
 from dataclasses import replace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -19,11 +19,7 @@ from chaos.clusters.proxies.probes import (
     ProbeAnswer,
     ProbeConnection,
     ProbeResult,
-    run_probes,
 )
-from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
-from chaos.errors import MeshError
-from chaos.faults.links import LinkState
 from dynamo.core.ids import Address
 
 PRIMITIVE = {primitive.name: primitive for primitive in PRIMITIVES}
@@ -92,15 +88,12 @@ async def tried(
     """
     left, waited_s = list(found), []
 
-    async def observe(
-        echo: EchoServer, broken: LinkState, timeout_s: float = ANSWER_S_MAX
-    ) -> ProbeResult:
+    async def observe(echo, effect, timeout_s):
         waited_s.append(timeout_s)
         return left.pop(0)
 
     monkeypatch.setattr(probes, "observe_fault", observe)
-    echo = EchoServer.on_ports(cast("ToxiproxyClient", None), (1, 2))
-    return await probes._probe_primitive(primitive, echo), waited_s
+    return await primitive.probe(EchoServer()), waited_s
 
 
 async def test_what_is_as_expected_is_not_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -161,20 +154,3 @@ async def test_what_gets_through_a_cut_counts_at_once(
     probe, waited_s = await tried(monkeypatch, primitive, leaked, primitive.expected)
     assert not probe.passed
     assert waited_s == [ANSWER_S_MAX]
-
-
-async def test_where_a_port_was_taken_meanwhile_others_are_tried(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as other:
-        taken = other.getsockname()[1]
-        asked: list[int] = []
-
-        def free_ports(count: int) -> tuple[int, ...]:
-            asked.append(count)
-            return 1, taken
-
-        monkeypatch.setattr(probes, "free_ports", free_ports)
-        with pytest.raises(MeshError, match=r"the links could not be tried: .*already in use"):
-            await run_probes(cast("ToxiproxyClient", None), ["refuse"])
-    assert asked == [2, 2, 2]

@@ -33,7 +33,6 @@ class Relay:
                 web.get("/version", self._get_version),
                 web.get("/proxies", self._list_proxies),
                 web.post("/populate", self._populate),
-                web.post("/proxies", self._create_proxy),
                 web.post("/proxies/{proxy}", self._switch_proxy),
                 web.delete("/proxies/{proxy}", self._delete_proxy),
                 web.post("/proxies/{proxy}/toxics", self._add_toxic),
@@ -80,13 +79,6 @@ class Relay:
     async def _populate(self, request: web.Request) -> web.Response:
         for wanted in await _read_body(request, list[ProxyJson]):
             await self.put_proxy(wanted)
-        return web.Response()
-
-    async def _create_proxy(self, request: web.Request) -> web.Response:
-        wanted = await _read_body(request, ProxyJson)
-        if wanted.name in self._proxies:
-            raise web.HTTPConflict(text="proxy already exists")
-        await self.put_proxy(wanted)
         return web.Response()
 
     async def _switch_proxy(self, request: web.Request) -> web.Response:

@@ -7,10 +7,11 @@ address in a class, so each `ToxiproxyClient` makes its own subclass.
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from collections.abc import AsyncIterator, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
-from typing import Final, NamedTuple, Protocol, Self, TypeVar, cast
+from functools import partial
+from typing import Final, Self, TypeVar, cast
 
 import msgspec
 from toxiproxy.api import APIConsumer
@@ -37,21 +38,6 @@ _SENT: Final = re.compile(
 _T = TypeVar("_T")
 
 
-class ProxyState(NamedTuple):
-    """A proxy as the server reports it."""
-
-    spec: ProxySpec
-    state: LinkState
-
-
-class _Response(Protocol):
-    """What is needed of a response of `requests`."""
-
-    status_code: int
-    content: bytes
-    text: str
-
-
 class ToxiproxyClient:
     """A client of the proxy server at `address`. Closing it leaves the server running.
 
@@ -65,10 +51,7 @@ class ToxiproxyClient:
         self._name = name
         self.address = address
         self._call_s_max = call_s_max
-        self._consumer = cast(
-            "type[APIConsumer]",
-            type("Consumer", (APIConsumer,), {"host": address.host, "port": address.port}),
-        )
+        self._consumer = type("Consumer", (APIConsumer,), address._asdict())
         # Its own pool, so that a hanging call cannot block the threads that resolve names.
         self._threads = ThreadPoolExecutor(_THREADS_MAX, thread_name_prefix="toxiproxy")
 
@@ -84,12 +67,11 @@ class ToxiproxyClient:
 
     async def version(self) -> str:
         """The server's version; `git` if it was built by `go install`."""
-        return _decode(await self._get("/version"), VersionJson).version
+        return _decode(await self._call("GET", "/version"), VersionJson).version
 
-    async def proxies(self) -> dict[str, ProxyState]:
+    async def proxies(self) -> dict[str, ProxyJson]:
         """All proxies, of others as well, with their toxics."""
-        found = _decode(await self._get("/proxies"), dict[str, ProxyJson])
-        return {name: ProxyState(proxy.spec, proxy.state) for name, proxy in found.items()}
+        return _decode(await self._call("GET", "/proxies"), dict[str, ProxyJson])
 
     async def populate(self, specs: Collection[ProxySpec]) -> None:
         """Make proxies, all in one call; all or none of them are there afterwards.
@@ -98,21 +80,13 @@ class ToxiproxyClient:
         """
         for spec in specs:
             _require_name(spec.name)
+        proxies = [ProxyJson.from_spec(spec, LinkState()) for spec in specs]
         try:
-            await self._post(
-                "/populate", [ProxyJson.from_spec(spec, LinkState()) for spec in specs]
-            )
+            await self._call("POST", "/populate", proxies)
         except MeshError:
             # It stops at the first that fails, and keeps those before.
             await self.delete({spec.name for spec in specs} & (await self.proxies()).keys())
             raise
-
-    async def create(self, spec: ProxySpec) -> None:
-        """Make a proxy, open and without toxics, in place of one of that name if there is one."""
-        _require_name(spec.name)
-        if spec.name in await self.proxies():
-            await self.delete([spec.name])
-        await self._post("/proxies", ProxyJson.from_spec(spec, LinkState()))
 
     async def delete(self, names: Iterable[str]) -> None:
         """Remove proxies, with all their connections; those that are gone already are no error."""
@@ -122,21 +96,21 @@ class ToxiproxyClient:
 
     async def _remove(self, name: str) -> None:
         with suppress(_NotFound):
-            await self._delete(f"/proxies/{name}")
+            await self._call("DELETE", f"/proxies/{name}")
 
     async def apply(self, proxy: str, step: Step) -> None:
         """Change one thing of a proxy."""
         home = f"/proxies/{proxy}"
         match step:
             case Enable(enabled):
-                await self._post(home, {"enabled": enabled})
+                await self._call("POST", home, {"enabled": enabled})
             case AddToxic(name, toxic):
                 _require_name(name)
-                await self._post(f"{home}/toxics", ToxicJson.from_toxic(name, toxic))
+                await self._call("POST", f"{home}/toxics", ToxicJson.from_toxic(name, toxic))
             case ChangeToxic(name, toxic):
-                await self._post(f"{home}/toxics/{name}", ToxicJson.from_toxic(name, toxic))
+                await self._call("POST", f"{home}/toxics/{name}", ToxicJson.from_toxic(name, toxic))
             case RemoveToxic(name):
-                await self._delete(f"{home}/toxics/{name}")
+                await self._call("DELETE", f"{home}/toxics/{name}")
 
     async def sent_bytes(self) -> dict[str, int]:
         """For each proxy, the bytes of replies on connections that have ended, since it started.
@@ -144,28 +118,20 @@ class ToxiproxyClient:
         {} if the server was not started with `-proxy-metrics`.
         """
         try:
-            text = (await self._get("/metrics")).decode()
+            text = (await self._call("GET", "/metrics")).decode()
         except _NotFound:
             return {}
         return {name: int(float(number)) for name, number in _SENT.findall(text)}
 
-    async def _get(self, path: str) -> bytes:
-        return await self._call(f"GET {path}", lambda: self._consumer.get(path, **self._options))
-
-    async def _post(self, path: str, body: object) -> None:
-        options = self._options | {"json": msgspec.to_builtins(body)}
-        await self._call(f"POST {path}", lambda: self._consumer.post(path, **options))
-
-    async def _delete(self, path: str) -> None:
-        await self._call(f"DELETE {path}", lambda: self._consumer.delete(path, **self._options))
-
-    @property
-    def _options(self) -> dict[str, object]:
-        """Options for `requests`: a timeout, and no HTTP proxy."""
-        return {"timeout": self._call_s_max, "proxies": {"http": None, "all": None}}
-
-    async def _call(self, what: str, call: Callable[[], _Response]) -> bytes:
-        message = f"{self._name} at {self.address}, {what}"
+    async def _call(self, method: str, path: str, body: object = None) -> bytes:
+        message = f"{self._name} at {self.address}, {method} {path}"
+        call = partial(
+            getattr(self._consumer, method.lower()),
+            path,
+            json=msgspec.to_builtins(body),
+            timeout=self._call_s_max,
+            proxies={"http": None, "all": None},  # not the environment's HTTP proxy
+        )
         loop = asyncio.get_running_loop()
         try:
             # The library's own timeout starts anew with each byte that trickles in.
@@ -181,7 +147,7 @@ class ToxiproxyClient:
             raise MeshError(f"{message}: {_reason(error)}") from None
         if not 200 <= response.status_code < 300:
             raise MeshError(f"{message}: {response.status_code}, {response.text.strip()}")
-        return response.content
+        return cast("bytes", response.content)
 
 
 class _NotFound(MeshError):

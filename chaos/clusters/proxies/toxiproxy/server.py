@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from chaos.clusters.local.ports import HOST, free_ports
+from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.errors import MeshError
 from dynamo.core.ids import Address
@@ -22,7 +23,6 @@ VERSION: Final = "2.12.0"
 READY_S_MAX: Final = 30.0  # Toxiproxy usually takes 10 ms, and the relay 0.5 s
 
 _STOP_S_MAX: Final = 5.0
-_POLL_S: Final = 0.01
 _POLL_CALL_S_MAX: Final = 1.0
 
 # A command prefix that makes a program exit when this process does. Start the command in a new
@@ -95,24 +95,21 @@ class ProxyServer:
             raise MeshError(f"cannot start {self._name}: {error}") from error
 
     async def _wait_until_ready(self, marker_name: str) -> None:
-        try:
-            async with asyncio.timeout(READY_S_MAX):
+        async def is_ready() -> bool:
+            with suppress(MeshError):
                 # The marker proxy shows that this is our server and not another on the same port.
-                while not await self._answers(marker_name):
-                    if self.pid is None:
-                        raise MeshError(f"{self._name} did not start: {self._last_log_line()}")
-                    await asyncio.sleep(_POLL_S)
-                self.version = await self.api.version()
-        except TimeoutError:
+                if marker_name in await self.api.proxies():
+                    return True
+            if self.pid is None:
+                raise MeshError(f"{self._name} did not start: {self._last_log_line()}")
+            return False
+
+        if not await wait_until(is_ready, within_s=READY_S_MAX):
             raise MeshError(
                 f"{self._name} does not answer at {self.api.address} after {READY_S_MAX:g} s:"
                 f" {self._last_log_line()}"
-            ) from None
-
-    async def _answers(self, marker_name: str) -> bool:
-        with suppress(MeshError):
-            return marker_name in await self.api.proxies()
-        return False
+            )
+        self.version = await self.api.version()
 
     def _last_log_line(self) -> str:
         with suppress(OSError):
