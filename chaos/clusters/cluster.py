@@ -34,6 +34,9 @@ OLD_DISKS_REFUSED: Final = "old disks on which a node refused to run"
 _REFUSAL_S_MAX: Final = 4.0
 """How long a node may go on running on an old disk, once it answers."""
 
+_DISK_RETRY_S: Final = 1.1
+"""A node with a full disk tries it again once a second, and refuses writes until then."""
+
 NodeFaults = Mapping[str, Fault]
 """The faults of one node, by kind."""
 
@@ -136,6 +139,8 @@ class Cluster(ABC):
                 await self._start(node)
                 self._set_disk(node, wanted)
                 self._set_paused(node, is_paused="pause" in wanted)
+            if "fill-disk" in before.keys() - wanted.keys():
+                await asyncio.sleep(_DISK_RETRY_S)
 
     async def _try_old_disk(self, node: str) -> None:
         """The node should exit on its snapshot. Then its disk is emptied, as the manual says."""

@@ -1,6 +1,6 @@
 """Redirects the standard library's clocks and randomness to the simulation, for application code.
 
-Normally these functions raise inside a simulation (`seal.py`), since a node gets its clock and
+Normally these functions raise inside a simulation (`io_guard.py`), since a node gets its clock and
 randomness as arguments. But an application calls them directly. time-machine replaces the wall
 clock at the C level, which also covers `datetime.now`. The other functions are replaced in their
 modules, and in each module that has imported them by name.
