@@ -6,7 +6,7 @@ import shlex
 import signal
 import time
 import traceback
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from pathlib import Path
 from typing import Final, TypedDict, Unpack
 
@@ -19,7 +19,7 @@ from chaos.checkers.history.judging import LEVELS, judge_history, verdict_for_le
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import write_file
-from chaos.commands import exec_, new
+from chaos.commands import SEED_MAX, exec_, new
 from chaos.errors import LabError, RecordingError, SettingError
 from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, SETS
 from chaos.experiments.catalogue.matrix import FAULTS, Matrix
@@ -27,14 +27,13 @@ from chaos.experiments.catalogue.soak import Soak
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner import batch, files
 from chaos.experiments.runner.doctor import examine
+from chaos.experiments.runner.real_run import RunRequest
 from chaos.experiments.trial.deployments.deployment import Wiring
 from chaos.faults.links import CutKind, Link
 from chaos.report.checked import show_history_verdict
 
-STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}
+EXIT_STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}
 """Exit status; 2 is what a wrong command line ends with, and a lab that cannot do its work."""
-
-_SEED_MAX: Final = 10**6
 
 _SOAK_S_MAX: Final = 3600.0
 """What is recorded is kept in memory until it is judged: 8 MB a minute."""
@@ -91,7 +90,7 @@ _out = click.option(
 )
 _seed = click.option(
     "--seed",
-    type=click.IntRange(0, _SEED_MAX),
+    type=click.IntRange(0, SEED_MAX),
     help="Seeds everything that the lab draws. Random if not given; the report shows it.",
 )
 _cut = click.option(
@@ -218,7 +217,7 @@ def soak(duration_s: float, **options: Unpack[_Options]) -> None:
 @click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
 def report(directory: Path) -> None:
     """Judge the run or set in DIRECTORY again, from its files, and rewrite its report."""
-    raise SystemExit(STATUS[batch.report(directory, Console())])
+    raise SystemExit(EXIT_STATUS[batch.report_recorded(directory, Console())])
 
 
 @main.command()
@@ -255,7 +254,7 @@ def check(file: str, level: str) -> None:
         raise RecordingError(f"{file}: {error}") from None
     judged = judge_history(history)
     show_history_verdict(Console(highlight=False), file, history, judged, level)
-    raise SystemExit(STATUS[verdict_for_level(judged, level)])
+    raise SystemExit(EXIT_STATUS[verdict_for_level(judged, level)])
 
 
 @main.command()
@@ -297,25 +296,29 @@ def doctor() -> None:
 def _perform(
     title: str, experiments: Sequence[Experiment], options: _Options, *, simulated: bool = False
 ) -> None:
-    seed, cuts, secure = options["seed"], options["cuts"], options["secure"]
-    node_command, bypassed = options["node_command"], options["bypassed"]
-    stamp = time.strftime("%Y%m%d-%H%M%S")
-    order = batch.Batch(
-        title=title,
-        experiments=experiments,
-        seed=random.randrange(_SEED_MAX) if seed is None else seed,
-        cuts=tuple(dict.fromkeys(cuts)) or ALL_CUTS,
-        options=f"{'--simulated ' * simulated}{_options(cuts, node_command, bypassed, secure)}",
-        directory=options["out"] / f"{stamp}-{title}",
-        wiring=Wiring(
-            node_command=_program(node_command),
-            bypassed=frozenset(map(_link, bypassed)),
-            secure=secure,
-        ),
+    seed = random.randrange(SEED_MAX) if options["seed"] is None else options["seed"]
+    directory = options["out"] / f"{time.strftime('%Y%m%d-%H%M%S')}-{title}"
+    wiring = Wiring(
+        node_command=_program(options["node_command"]),
+        bypassed=frozenset(map(_link, options["bypassed"])),
+        secure=options["secure"],
     )
+    typed = shlex.join(["--seed", str(seed), *["--simulated"] * simulated, *_words_of(options)])
+    runs = [
+        RunRequest(
+            experiment=experiment,
+            seed=seed,
+            cuts=tuple(dict.fromkeys(options["cuts"])) or ALL_CUTS,
+            command=f"{experiment.command} {typed}",
+            directory=directory / experiment.name if len(experiments) > 1 else directory,
+            wiring=wiring,
+        )
+        for experiment in experiments
+    ]
+    order = batch.Batch(title, directory, runs)
     if simulated:
-        raise SystemExit(STATUS[batch.simulate(order, Console())])
-    raise SystemExit(STATUS[asyncio.run(_until_told(batch.perform(order, Console())))])
+        raise SystemExit(EXIT_STATUS[batch.simulate(order, Console())])
+    raise SystemExit(EXIT_STATUS[asyncio.run(_until_told(batch.perform(order, Console())))])
 
 
 async def _until_told(work: Coroutine[None, None, Verdict]) -> Verdict:
@@ -326,15 +329,17 @@ async def _until_told(work: Coroutine[None, None, Verdict]) -> Verdict:
     return await work
 
 
-def _options(cuts: Sequence[str], node_command: str, bypassed: Sequence[str], secure: bool) -> str:
-    """What repeats the choices, as it is typed."""
-    chosen = [f"--cut {cut}" for cut in dict.fromkeys(cuts) if tuple(cuts) != ALL_CUTS]
-    chosen += [f"--bypass {shlex.quote(link)}" for link in bypassed]
-    if node_command:
-        chosen.append(f"--node-command {shlex.quote(node_command)}")
-    if secure:
-        chosen.append("--secure")
-    return " ".join(chosen)
+def _words_of(options: _Options) -> Iterator[str]:
+    """The words of a command line that repeat these choices."""
+    if options["cuts"] != ALL_CUTS:
+        for cut in dict.fromkeys(options["cuts"]):
+            yield from ("--cut", cut)
+    for link in options["bypassed"]:
+        yield from ("--bypass", link)
+    if options["node_command"]:
+        yield from ("--node-command", options["node_command"])
+    if options["secure"]:
+        yield "--secure"
 
 
 def _program(text: str) -> tuple[str, ...]:

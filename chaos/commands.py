@@ -19,7 +19,7 @@ from chaos.testing.exec_command import CommandRun, draw_schedule
 from dynamo.errors import DynamoError
 from dynamo.local.cluster_directory import NODES_DEFAULT
 
-_SEED_MAX: Final = 10**6
+SEED_MAX: Final = 10**6
 
 # The same exit codes as `env` and `docker run` use, which the user's command is unlikely to return.
 _CANNOT_WORK, _CANNOT_START, _NOT_FOUND = 125, 126, 127
@@ -44,7 +44,7 @@ def new(file: Path) -> None:
 
 
 @commands_without_extras.command("exec", context_settings={"allow_interspersed_args": False})
-@click.option("--seed", type=click.IntRange(0, _SEED_MAX), help="Seeds the faults and their times.")
+@click.option("--seed", type=click.IntRange(0, SEED_MAX), help="Seeds the faults and their times.")
 @click.option(
     "--fault",
     "words",
@@ -79,7 +79,7 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     if shutil.which(command[0]) is None:
         _say(f"there is no program {command[0]!r}; for a line of the shell, use sh -c '...'")
         raise SystemExit(_NOT_FOUND)
-    seed = random.randrange(_SEED_MAX) if seed is None else seed
+    seed = random.randrange(SEED_MAX) if seed is None else seed
     options = ["--seed", str(seed), *(["--nodes", str(nodes)] if nodes != NODES_DEFAULT else [])]
     options += [word for fault in faults for word in ("--fault", str(fault))]
     _say(f"to repeat this run: {shlex.join(['dynamo', 'chaos', 'exec', *options, '--', *command])}")

@@ -135,7 +135,7 @@ class ClusterControl:
         if more:
             raise SettingError(f"an address is that of one node, not of {name}")
         if self._for_tests:
-            return str(self._mesh.dialled(Link(client, node.name)))
+            return str(self._mesh.address_of(Link(client, node.name)))
         return f"{HOST}:{node.config.http_port if client == 'http' else node.config.redis_port}"
 
     def show(self) -> ClusterState:

@@ -5,7 +5,6 @@ import itertools
 import os
 import secrets
 import signal
-import socket
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -173,9 +172,8 @@ async def _serve_callback(work: Callable[[], Awaitable[str]]) -> AsyncIterator[s
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.2)
     await runner.setup()
     try:
-        listener = socket.create_server((HOST, 0))
-        await web.SockSite(runner, listener).start()
-        yield f"http://{HOST}:{listener.getsockname()[1]}{path}"
+        await web.TCPSite(runner, HOST, 0).start()
+        yield f"http://{HOST}:{runner.addresses[0][1]}{path}"
     finally:
         await runner.cleanup()
 

@@ -160,7 +160,7 @@ async def test_each_link_has_an_address_of_its_own_that_leads_to_its_target(net:
 
 
 async def test_a_client_reaches_the_http_port_of_a_node(net: Network) -> None:
-    connection = await ProbeConnection.open(net.mesh.dialled(Link("c1", N2)))
+    connection = await ProbeConnection.open(net.mesh.address_of(Link("c1", N2)))
     net.connections.append(connection)
     assert await connection.ask() is ProbeAnswer.OK
     assert net.got["http of n2"] == len(ECHO_FRAME)
@@ -204,7 +204,7 @@ async def test_requests_and_replies_can_be_lost_apart(net: Network) -> None:
 async def test_a_cut_of_clients_leaves_the_nodes_alone(net: Network) -> None:
     await net.cut("lonely", between("c1", N2), CutKind.REFUSE)
     with pytest.raises(ConnectionRefusedError):
-        await ProbeConnection.open(net.mesh.dialled(Link("c1", N2)))
+        await ProbeConnection.open(net.mesh.address_of(Link("c1", N2)))
     assert await net.reached() == EVERYBODY
 
 

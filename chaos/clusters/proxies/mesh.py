@@ -1,7 +1,7 @@
 """The network of a cluster under test: a proxy for each directed link, and faults that compose.
 
     async with Mesh(api, nodes, clients, clock_s=...) as mesh:
-        ... nodes dial mesh.peer_addresses(node), clients dial mesh.dialled(Link(client, node))
+        ... nodes dial mesh.peer_addresses(node), clients dial mesh.address_of(Link(client, node))
         edge = await mesh.apply("halves", cut(split(sides), CutKind.DROP, mesh.links))
         edge = await mesh.apply("halves", LinkEffect())
 
@@ -129,9 +129,9 @@ class Mesh:
 
     def peer_addresses(self, node: NodeId) -> dict[NodeId, Address]:
         """The proxy addresses at which the node reaches the others."""
-        return {other: self.dialled(Link(node, other)) for other in self._ports if other != node}
+        return {other: self.address_of(Link(node, other)) for other in self._ports if other != node}
 
-    def dialled(self, link: Link) -> Address:
+    def address_of(self, link: Link) -> Address:
         """The address at which a link begins."""
         spec = self._specs[link]
         return spec.upstream if link in self.bypassed else spec.listen

@@ -322,7 +322,7 @@ class EchoServer:
 
     async def connect(self) -> ProbeConnection:
         """A new connection through the proxy, closed in the end."""
-        connection = await ProbeConnection.open(self._mesh.dialled(_LINK))
+        connection = await ProbeConnection.open(self._mesh.address_of(_LINK))
         self._cleanup.callback(connection.close)
         return connection
 

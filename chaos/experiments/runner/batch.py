@@ -2,10 +2,9 @@
 
 import shlex
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from rich.console import Console
 
@@ -13,7 +12,7 @@ from chaos.checkers.findings import Judgement
 from chaos.checkers.outcomes import Verdict, worst_verdict
 from chaos.checkers.recordings.recording import Recording, load_recording, read_run
 from chaos.clusters.local.packages import missing_packages
-from chaos.clusters.proxies.toxiproxy.install import run_toxiproxy
+from chaos.clusters.proxies.toxiproxy.install import find_or_install, open_server
 from chaos.errors import RecordingError, SettingError
 from chaos.experiments.catalogue.index import SETS, find_experiments
 from chaos.experiments.experiment import Experiment
@@ -21,7 +20,6 @@ from chaos.experiments.runner import files, real_run
 from chaos.experiments.runner.judging import find_anomalies, judge_run, why_invalid
 from chaos.experiments.runner.progress import Bar
 from chaos.experiments.runner.real_run import RunRequest
-from chaos.experiments.trial.deployments.deployment import Wiring
 from chaos.experiments.trial.deployments.startup import DEPLOYMENTS
 from chaos.faults.links import all_links
 from chaos.report import terminal
@@ -29,37 +27,12 @@ from chaos.report.build import build_report, export_judgement
 from dynamo.process.installation import command_for_extra
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Batch:
-    """What a command asks for.
-
-    Attributes:
-        options: the options that repeat it, besides name and seed.
-        directory: of the run; a set has a subdirectory for each experiment.
-    """
+class Batch(NamedTuple):
+    """What a command asks for: a run for each experiment, all of them kept in `directory`."""
 
     title: str
-    experiments: Sequence[Experiment]
-    seed: int
-    cuts: tuple[str, ...]
-    options: str
     directory: Path
-    wiring: Wiring
-
-    def orders(self) -> list[RunRequest]:
-        """A run for each experiment."""
-        several = len(self.experiments) > 1
-        return [
-            RunRequest(
-                experiment=experiment,
-                seed=self.seed,
-                cuts=self.cuts,
-                command=f"{experiment.command} --seed {self.seed} {self.options}".strip(),
-                directory=self.directory / experiment.name if several else self.directory,
-                wiring=self.wiring,
-            )
-            for experiment in self.experiments
-        ]
+    runs: Sequence[RunRequest]
 
 
 async def perform(batch: Batch, console: Console) -> Verdict:
@@ -68,19 +41,18 @@ async def perform(batch: Batch, console: Console) -> Verdict:
     Raises:
         LabError: the lab could not do its work; what was done is kept.
     """
-    orders = batch.orders()
-    expected_s = sum(plan.expected_s for order in orders for plan in order.plans())
-    for order in orders:
+    expected_s = sum(plan.expected_s for order in batch.runs for plan in order.plans())
+    for order in batch.runs:
         _require_possible(order)
     _make(batch.directory)
-    judgements = []
-    async with AsyncExitStack() as stack:
-        bar = Bar(console, expected_s)
-        await stack.enter_async_context(bar.shown())
-        bar.say("looking for Toxiproxy")
-        api, version = await stack.enter_async_context(run_toxiproxy(batch.directory, bar.say))
-        for order in orders:
-            bar.of(order.experiment)
+    judgements, bar = [], Bar(console)
+    bar.say("looking for Toxiproxy")
+    async with (
+        bar.show_with_estimate(expected_s),
+        open_server(await find_or_install(bar.say), batch.directory) as (api, version),
+    ):
+        for order in batch.runs:
+            bar.begin_experiment(order.experiment)
             recording = await real_run.run(
                 order, api, version, bar, spoiled=partial(why_invalid, order.experiment)
             )
@@ -93,14 +65,13 @@ def simulate(batch: Batch, console: Console) -> Verdict:
     """Like `perform`, but in the simulation. Must not be called inside an event loop."""
     from chaos.experiments.runner import simulated_run  # a real run need not import the store
 
-    orders = batch.orders()
-    for order in orders:
+    for order in batch.runs:
         simulated_run.require_simulable(order)
     _make(batch.directory)
-    judgements, bar = [], Bar(console, 0.0)
-    with bar.without_estimate():
-        for order in orders:
-            bar.of(order.experiment)
+    judgements, bar = [], Bar(console)
+    with bar.show():
+        for order in batch.runs:
+            bar.begin_experiment(order.experiment)
             recording = simulated_run.run(order, bar)
             bar.say("judging, and drawing the report")
             judgements.append(_report(order.experiment, recording, order.directory, console))
@@ -169,7 +140,7 @@ def arguments_of(directory: Path) -> list[str]:
         raise RecordingError(f"{directory} does not say what was run: {command!r}") from None
 
 
-def report(directory: Path, console: Console) -> Verdict:
+def report_recorded(directory: Path, console: Console) -> Verdict:
     """Check a recorded run, or set of experiments, again, and rewrite its reports.
 
     Raises:
@@ -206,11 +177,10 @@ def _report(
     if missing_packages():
         export_judgement(judgement, directory)
         terminal.show_judgement(console, recording, judgement, None)
-        remedy = (
-            f"{command_for_extra('chaos')} && dynamo chaos report {shlex.quote(str(directory))}"
-        )
-        console.print(f"For the pictures: {remedy}", markup=False, highlight=False, soft_wrap=True)
-        return judgement
-    path = build_report(recording, judgement, directory, find_anomalies(recording))
-    terminal.show_judgement(console, recording, judgement, path)
+        again = f"dynamo chaos report {shlex.quote(str(directory))}"
+        remedy = f"For the pictures: {command_for_extra('chaos')} && {again}"
+        console.print(remedy, markup=False, highlight=False, soft_wrap=True)
+    else:
+        path = build_report(recording, judgement, directory, find_anomalies(recording))
+        terminal.show_judgement(console, recording, judgement, path)
     return judgement

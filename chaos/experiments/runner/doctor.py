@@ -10,12 +10,7 @@ from chaos.checkers.recordings.recording import Probe
 from chaos.clusters.local.packages import EXTRA_MODULES
 from chaos.clusters.local.ports import free_base_port, free_ports
 from chaos.clusters.proxies.probes import run_probes
-from chaos.clusters.proxies.toxiproxy.install import (
-    LinePrinter,
-    ToxiproxyLocation,
-    find_or_install,
-    open_server,
-)
+from chaos.clusters.proxies.toxiproxy.install import LinePrinter, find_or_install, open_server
 from chaos.clusters.proxies.toxiproxy.server import VERSION
 from chaos.errors import LabError, MeshError, ServerMissing
 from dynamo.version import VERSION as STORE_VERSION
@@ -50,20 +45,13 @@ async def _toxiproxy(say: LinePrinter) -> tuple[Probe, ...]:
         found = await find_or_install(say)
     except ServerMissing as error:
         return (Probe(name="Toxiproxy", passed=False, description=str(error)),)
+    place = f"{found.where}, {found.how}"
     try:
-        return await _tried(found)
+        with tempfile.TemporaryDirectory() as directory:
+            async with open_server(found, Path(directory)) as (api, its_version):
+                probes = await run_probes(api)
     except LabError as error:
-        said = f"{found.where}, {found.how}: {error}"
-        return (Probe(name="Toxiproxy", passed=False, description=said),)
-
-
-async def _tried(found: ToxiproxyLocation) -> tuple[Probe, ...]:
-    with tempfile.TemporaryDirectory() as directory:
-        async with open_server(found, Path(directory)) as (api, its_version):
-            return (_server(found, its_version), *await run_probes(api))
-
-
-def _server(found: ToxiproxyLocation, its_version: str) -> Probe:
+        return (Probe(name="Toxiproxy", passed=False, description=f"{place}: {error}"),)
     known = "" if its_version == VERSION else f" (the lab was measured with {VERSION})"
-    said = f"{its_version}{known}: {found.where}, {found.how}"
-    return Probe(name="Toxiproxy", passed=True, description=said)
+    said = f"{its_version}{known}: {place}"
+    return (Probe(name="Toxiproxy", passed=True, description=said), *probes)

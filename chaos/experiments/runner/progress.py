@@ -1,18 +1,11 @@
 """Shows a run's progress: a bar on a terminal, plain lines elsewhere."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator
+from contextlib import AbstractContextManager, asynccontextmanager
 
 from rich.console import Console
-from rich.progress import (
-    BarColumn,
-    Progress,
-    SpinnerColumn,
-    TaskID,
-    TextColumn,
-    TimeRemainingColumn,
-)
+from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn, TimeRemainingColumn
 
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.trial.plan import TrialPlan
@@ -23,7 +16,7 @@ _TICK_S = 0.2
 class Bar:
     """Estimates progress from how long the trials usually take."""
 
-    def __init__(self, console: Console, expected_s: float) -> None:
+    def __init__(self, console: Console) -> None:
         self._console = console
         self._bar = Progress(
             SpinnerColumn(),
@@ -35,46 +28,39 @@ class Bar:
             transient=True,
             disable=not console.is_terminal,
         )
-        self._total_s = expected_s
+        self._task = self._bar.add_task("", total=None, where="", doing="")
         self._done_s = 0.0
         self._trial_s = 0.0
         self._title = ""
-        self._where = ""
-        self._task: TaskID | None = None
 
-    @contextmanager
-    def without_estimate(self) -> Iterator[None]:
+    def show(self) -> AbstractContextManager[object]:
         """Show the current activity during the block, without an estimate of the remaining time."""
-        with self._bar:
-            self._task = self._bar.add_task("", total=None, where="", doing="")
-            yield
+        return self._bar
 
     @asynccontextmanager
-    async def shown(self) -> AsyncIterator[None]:
-        """Show the bar inside the block."""
+    async def show_with_estimate(self, expected_s: float) -> AsyncIterator[None]:
+        """Show the bar during the block, and let it fill up in `expected_s`."""
+        self._bar.update(self._task, total=expected_s)
         with self._bar:
-            self._task = self._bar.add_task("", total=self._total_s, where="", doing="")
             ticking = asyncio.create_task(self._tick())
             try:
                 yield
             finally:
                 ticking.cancel()
 
-    def of(self, experiment: Experiment) -> None:
+    def begin_experiment(self, experiment: Experiment) -> None:
         """The trials that follow are of this experiment."""
         self._title = experiment.name
 
     def begin(self, plan: TrialPlan) -> None:
         self._done_s += self._trial_s
         self._trial_s = plan.expected_s
-        self._where = f"{self._title} · {plan.title}"
-        if self._task is not None:
-            self._bar.update(self._task, completed=self._done_s, where=self._where)
-        self._line(self._where)
+        where = f"{self._title} · {plan.title}"
+        self._bar.update(self._task, completed=self._done_s, where=where)
+        self._line(where)
 
     def say(self, text: str) -> None:
-        if self._task is not None:
-            self._bar.update(self._task, doing=text)
+        self._bar.update(self._task, doing=text)
         self._line(f"  {text}")
 
     def _line(self, text: str) -> None:
@@ -82,13 +68,10 @@ class Bar:
             self._console.print(text, markup=False, highlight=False)
 
     async def _tick(self) -> None:
-        loop = asyncio.get_running_loop()
-        before_s = loop.time()
-        while self._task is not None:
+        clock_s = asyncio.get_running_loop().time
+        while True:
+            before_s = clock_s()
             await asyncio.sleep(_TICK_S)
-            now_s = loop.time()
+            completed_s = self._bar.tasks[self._task].completed + clock_s() - before_s
             # It never runs ahead of the trial that is under way.
-            limit_s = self._done_s + self._trial_s
-            completed_s = self._bar.tasks[self._task].completed + now_s - before_s
-            self._bar.update(self._task, completed=min(completed_s, limit_s))
-            before_s = now_s
+            self._bar.update(self._task, completed=min(completed_s, self._done_s + self._trial_s))

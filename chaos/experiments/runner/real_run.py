@@ -4,7 +4,7 @@ import asyncio
 import platform
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -12,7 +12,7 @@ from importlib import metadata
 from itertools import islice
 from pathlib import Path
 from random import Random
-from typing import Final, Protocol, TypeVar, cast
+from typing import Final, Protocol, cast
 
 from msgspec.structs import replace
 
@@ -28,7 +28,7 @@ from chaos.checkers.recordings.recording import (
 )
 from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.proxies.probes import run_probes
-from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, task_group
 from chaos.clusters.real import logs
 from chaos.errors import ClusterError, LabError, NodeLost
 from chaos.experiments.experiment import Experiment
@@ -44,18 +44,18 @@ from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from dynamo.local.cluster_directory import remove_secrets
 from dynamo.version import VERSION
 
-REQUEST_S: Final = 1.0
+REQUEST_TIMEOUT_S: Final = 1.0
 """How long a client waits for an answer."""
 
 _LAST_LOOK_S_MAX: Final = 15.0
 _PROBLEMS_MAX: Final = 20
 
-_T = TypeVar("_T")
-
-Opened = tuple[Deployment, tuple[Probe, ...]]
+OpenedStore = tuple[Deployment, tuple[Probe, ...]]
 """A running store, and the results of the probes that check that fault injection works."""
 
-StoreOpener = Callable[[TrialPlan, Path, Callable[[], float]], AbstractAsyncContextManager[Opened]]
+StoreOpener = Callable[
+    [TrialPlan, Path, Callable[[], float]], AbstractAsyncContextManager[OpenedStore]
+]
 """Starts the store for a trial plan, given a directory for its files and the trial's clock."""
 
 
@@ -145,12 +145,13 @@ async def _opened(
     plan: TrialPlan,
     directory: Path,
     clock_s: Callable[[], float],
-) -> AsyncIterator[Opened]:
-    async with (
-        _beside(run_probes(api)) as probing,
-        run_deployment(DEPLOYMENTS[plan.store](plan, directory, clock_s, api, wiring)) as store,
-    ):
-        yield store, await probing
+) -> AsyncIterator[OpenedStore]:
+    deployment = DEPLOYMENTS[plan.store](plan, directory, clock_s, api, wiring)
+    async with AsyncExitStack() as stack:
+        async with task_group() as group:
+            probing = group.create_task(run_probes(api))
+            await stack.enter_async_context(run_deployment(deployment))
+        yield deployment, probing.result()
 
 
 async def perform_trial(
@@ -184,7 +185,7 @@ async def perform_trial(
                         for node in one.nodes
                     },
                     history,
-                    timeout_s=REQUEST_S,
+                    timeout_s=REQUEST_TIMEOUT_S,
                     login=deployment.login,
                     redis=deployment.redis_servers(one),
                 )
@@ -213,7 +214,7 @@ async def perform_trial(
         progress.say("reading what every replica holds")
         final = await stage.dump()
         progress.say("reading every key")
-        last_reads = await stage.last_reads(REQUEST_S)
+        last_reads = await stage.last_reads(REQUEST_TIMEOUT_S)
     return Trial(
         head=TrialHead(
             name=plan.name,
@@ -250,19 +251,6 @@ def _settings(plan: TrialPlan) -> dict[str, object]:
     usual = {} if plan.store is StoreKind.REDIS else {**CLUSTER, **NODE}
     told = {**usual, **plan.cluster, **plan.node, **plan.own}
     return {name: value for name, value in told.items() if name != "bucket_types"}
-
-
-@asynccontextmanager
-async def _beside(work: Coroutine[None, None, _T]) -> AsyncIterator[asyncio.Task[_T]]:
-    """Run a task during the block, and cancel it at the end."""
-    task = asyncio.create_task(work)
-    try:
-        yield task
-    finally:
-        task.cancel()
-        await asyncio.wait([task])
-        if not task.cancelled():
-            task.exception()  # marks it as retrieved: the block awaited it, or failed earlier
 
 
 async def _performed(experiment: Experiment, stage: TrialContext, probes: Sequence[Probe]) -> str:
@@ -307,7 +295,7 @@ async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:
     """
 
     async def shows_all() -> bool:
-        await sampler.look()
+        await sampler.take_sample()
         return sampler.samples[-1].nodes.keys() >= set(serving)
 
     if not await wait_until(shows_all, within_s=_LAST_LOOK_S_MAX):
@@ -327,10 +315,9 @@ def _problems(nodes: Path, expected: Collection[str] = ()) -> list[str]:
 
 
 def _versions() -> dict[str, str]:
-    libraries = ("aiohttp", "lmdb", "toxiproxy-python")
-    found = {name: metadata.version(name) for name in libraries}
-    return (
-        {"dynamo": VERSION}
-        | found
-        | {"python": platform.python_version(), "system": platform.platform()}
-    )
+    return {
+        "dynamo": VERSION,
+        **{name: metadata.version(name) for name in ("aiohttp", "lmdb", "toxiproxy-python")},
+        "python": platform.python_version(),
+        "system": platform.platform(),
+    }

@@ -10,7 +10,13 @@ from chaos.checkers.recordings.recording import Recording, save_trial
 from chaos.clusters.local.packages import has_redis
 from chaos.errors import SettingError
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.runner.real_run import Opened, Progress, RunRequest, begin_run, perform_trial
+from chaos.experiments.runner.real_run import (
+    OpenedStore,
+    Progress,
+    RunRequest,
+    begin_run,
+    perform_trial,
+)
 from chaos.experiments.trial.deployments.deployment import Wiring
 from chaos.experiments.trial.deployments.simulated import SimulatedNodes, find_missing_feature
 from chaos.experiments.trial.deployments.startup import run_deployment
@@ -55,6 +61,6 @@ def run(order: RunRequest, progress: Progress) -> Recording:
 @asynccontextmanager
 async def _opened(
     seed: int, plan: TrialPlan, directory: Path, clock_s: Callable[[], float]
-) -> AsyncIterator[Opened]:
+) -> AsyncIterator[OpenedStore]:
     async with run_deployment(SimulatedNodes(plan, directory, clock_s, seed)) as store:
         yield store, ()

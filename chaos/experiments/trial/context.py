@@ -151,7 +151,7 @@ class TrialContext(Nemesis):
             self.mark("moved")
             for node in self.plan.change.leave if self.plan.change else ():
                 self.members = tuple(member for member in self.members if member != node)
-                self._sampler.has_left(node)
+                self._sampler.note_departure(node)
         await self._locate(list(self.placements))
         self._watch(self._sampler.watched)
 
@@ -233,7 +233,7 @@ class TrialContext(Nemesis):
 
     async def last_reads(self, timeout_s: float) -> tuple[Operation, ...]:
         """Every object as every node that serves shows it now."""
-        return await self.deployment.read_all(
+        return await self.deployment.read_every_key(
             self._modes, self.serving, RequestLog(self.clock_s), timeout_s
         )
 

@@ -24,7 +24,7 @@ _AT_ONCE: Final = 24
 _WORKLOAD: Final = "last reads"
 
 
-async def read_all(
+async def read_every_key(
     places: Mapping[ObjectKey, ConsistencyMode],
     urls: Mapping[str, str],
     history: RequestLog,

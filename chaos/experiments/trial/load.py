@@ -14,6 +14,7 @@ import heapq
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from itertools import chain, takewhile
 from random import Random
 from typing import Final, Self
 
@@ -139,7 +140,8 @@ class Load:
         free_s = 0.0
         for due_s in plan:
             if not await self._is_due(due_s):
-                self.overdue += _passed(due_s, plan, self._clock_s())
+                missed = takewhile(lambda at_s: at_s <= self._clock_s(), chain([due_s], plan))
+                self.overdue += len(list(missed))
                 return
             late_s = self._late_s(max(due_s, free_s))
             if self._is_paused():
@@ -228,15 +230,6 @@ class _Lanes:
 def _own(rng: Random) -> Random:
     """Derive a separate random generator, so that one stream's or step's draws affect no other."""
     return Random(rng.getrandbits(_SEED_BITS))
-
-
-def _passed(first_s: float, plan: Iterator[float], now_s: float) -> int:
-    """The number of arrivals that are due by now, counting from `first_s`."""
-    passed, at_s = 0, first_s
-    while at_s <= now_s:
-        passed += 1
-        at_s = next(plan)
-    return passed
 
 
 def _check(streams: Sequence[Stream]) -> None:

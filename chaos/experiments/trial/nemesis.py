@@ -139,7 +139,7 @@ class Nemesis:
             of_links.setdefault(KINDS[fault.kind].recorded_as, []).append(fault)
         of_nodes = [[each] for one in faults if not one.is_of_links for each in one.for_each_node()]
         if any(map(_restarts_nodes, faults)):
-            await self._sampler.look()  # the counters of a process die with it
+            await self._sampler.take_sample()  # the counters of a process die with it
         for [fault] in of_nodes:
             if self.cluster.state_of(fault.nodes[0]) == "died":  # a kill would hide that
                 raise NodeLost(self.cluster.describe_exit(fault.nodes[0]))
@@ -163,7 +163,7 @@ class Nemesis:
     async def _end(self, injection: _Injection) -> None:
         faults, keys, number = injection
         if _restarts_nodes(faults[0]) and faults[0].scope is not Scope.PROCESS:
-            await self._sampler.look()
+            await self._sampler.take_sample()
         for key in keys:
             self.cluster.faults.undo(key)
         bounds = await self.cluster.apply()
@@ -175,7 +175,7 @@ class Nemesis:
         first, targets = faults[0], self._targets_of(faults)
         number = self._log.begin(KINDS[first.kind].recorded_as, description, targets, bounds)
         if first.kind in ("wipe", "old-disk"):
-            self._sampler.disk_lost(node := first.nodes[0])
+            self._sampler.note_lost_disk(node := first.nodes[0])
             self._log.end(self._log.begin("wipe", f"{node} lost its disk", targets, bounds), bounds)
         return number
 

@@ -51,10 +51,10 @@ class Sampler:
     async def _run(self) -> None:
         while True:
             begun_s = self._clock_s()
-            await self.look()
+            await self.take_sample()
             await asyncio.sleep(max(0.0, begun_s + INTERVAL_S - self._clock_s()))
 
-    async def look(self) -> None:
+    async def take_sample(self) -> None:
         """Take one sample."""
         cluster = self._deployment.cluster
         serving = [node for node in self._deployment.nodes if cluster.state_of(node) == "serving"]
@@ -75,11 +75,11 @@ class Sampler:
         )
         self.samples.append(sample)
 
-    def disk_lost(self, node: str) -> None:
+    def note_lost_disk(self, node: str) -> None:
         """Keep the node's hint counters so far; its new disk counts from zero."""
         self._disks[node] += 1
 
-    def has_left(self, node: str) -> None:
+    def note_departure(self, node: str) -> None:
         """Leave a node's hints out: it passes the last ones on and exits between two samples."""
         self._ledgers = {disk: seen for disk, seen in self._ledgers.items() if disk[0] != node}
 
@@ -105,10 +105,10 @@ class Sampler:
 
 def _telling(figures: Mapping[str, float]) -> dict[str, float]:
     """The figures that concern faults and repair."""
-    return {name: value for name, value in figures.items() if name in KEPT}
+    return {name: value for name, value in figures.items() if name in KEPT_FIGURES}
 
 
-KEPT: Final = frozenset(
+KEPT_FIGURES: Final = frozenset(
     {
         "up",
         "os_pid",

@@ -53,9 +53,9 @@ def pytest_configure(config: pytest.Config) -> None:
 def dynamo_cluster(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> object:
     """Five real nodes that the test can break. They are healed and empty when it begins."""
     _prepare_imports("dynamo_cluster")
-    from chaos.testing.fixtures.cluster import empty_cluster
+    from chaos.testing.fixtures.cluster import reset_or_start_cluster
 
-    return empty_cluster(pytestconfig, tmp_path_factory)
+    return reset_or_start_cluster(pytestconfig, tmp_path_factory)
 
 
 @pytest.fixture

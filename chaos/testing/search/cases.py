@@ -109,7 +109,10 @@ class Run:
         """The value for `--dynamo-replay` that repeats this run."""
         return f"{self.case} #{self.digest}"
 
+    def is_affected(self, request: SeenRequest) -> bool:
+        """Whether a fault may have affected the request; see `FaultInterval.meets`."""
+        return any(span.meets(request) for span in self.spans)
+
     @property
-    def met(self) -> list[SeenRequest]:
-        """The requests that a fault may have affected; see `FaultInterval.meets`."""
-        return [one for one in self.requests if any(span.meets(one) for span in self.spans)]
+    def affected_requests(self) -> list[SeenRequest]:
+        return [*filter(self.is_affected, self.requests)]

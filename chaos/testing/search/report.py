@@ -5,9 +5,11 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from chaos.errors import ClusterError
 from chaos.faults.schedule import ScheduledFault
 from chaos.simulation.requests import SeenRequest
 from chaos.testing.search.cases import FaultInterval, Run
+from chaos.testing.search.running import Hang
 from chaos.testing.search.search import Finding, SeedCounts
 from dynamo.core.reports.wording import list_nodes, pluralize
 
@@ -22,7 +24,7 @@ WHY_RUNS_DIFFER: Final = (
 )
 
 
-def failure_report(
+def format_failure(
     finding: Finding, tally: SeedCounts, test_id: str, *, is_known: bool = False
 ) -> str:
     """The text after pytest's traceback. `is_known`: an earlier pytest run found the case."""
@@ -39,14 +41,14 @@ def failure_report(
     return "\n" + "\n\n".join(filter(None, parts))
 
 
-def tally_line(tally: SeedCounts) -> str:
+def format_seed_counts(tally: SeedCounts) -> str:
     """The summary line of a search that found no failure: how many seeds and requests it tried."""
     met = pluralize(tally.requests, "request")
     missed = f"; {tally.missed} more did not count, as none did there" * bool(tally.missed)
     return f"{pluralize(tally.passed, 'seed')} passed, in which {met} met a fault{missed}"
 
 
-def trace_note(run: Run, digest: str) -> str:
+def format_trace_note(run: Run, digest: str) -> str:
     """A note on whether a replay's trace matches the original's `digest`; "" without a digest."""
     if digest in ("", run.digest):
         return "Its trace is the recorded one." * bool(digest)
@@ -158,7 +160,7 @@ def _request_rows(run: Run) -> Iterator[_Row]:
     The other requests are only counted.
     """
     requests = run.requests
-    met = [at for at, one in enumerate(requests) if any(span.meets(one) for span in run.spans)]
+    met = [at for at, one in enumerate(requests) if run.is_affected(one)]
     shown = {*met[:_AFFECTED_ROWS_PER_END], *met[-_AFFECTED_ROWS_PER_END:], len(requests) - 1}
     if met and len(requests) > _UNABRIDGED_REQUESTS_MAX:
         shown |= {met[0] - 1, met[-1] + 1, met[-1] + 2}
@@ -196,14 +198,15 @@ def _advice(finding: Finding) -> str:
         len(run.work_intervals_s) > len(run.recoveries)
         and run.work_intervals_s[-1][1] < run.ended_s
     )
-    if has_worked and run.place[0] in ("Hang", "ClusterError"):
+    if has_worked and run.place[0] in (Hang.__name__, ClusterError.__name__):
         return (
             "The work had ended, and the nodes had not recovered. Unless a task of the application"
             " goes on writing or timeout_s is too short, that is a bug of the store."
         )
     is_in_work = bool(run.work_intervals_s) and run.work_intervals_s[-1][1] > run.ended_s - 1
-    has_failed = any(not request.is_answered for request in run.met[-3:])
-    if is_in_work and has_failed and run.place[0] not in ("AssertionError", "Failed", "Hang"):
+    has_failed = any(not request.is_answered for request in run.affected_requests[-3:])
+    is_assertion_or_hang = run.place[0] in ("AssertionError", "Failed", Hang.__name__)
+    if is_in_work and has_failed and not is_assertion_or_hang:
         return (
             "The error of a request ended the work. Under faults some requests must fail. If the"
             " application may pass that on, catch it in the work, and assert on what was"
@@ -217,9 +220,7 @@ def _on_real_nodes(finding: Finding) -> Iterator[str]:
     if not run.case.faults:
         return
     calls = ", ".join(f"dynamo_cluster.{each.fault.call}" for each in run.case.faults)
-    numbers = [
-        at for at, one in enumerate(run.work, 1) if any(span.meets(one) for span in run.spans)
-    ] or [1]
+    numbers = [at for at, one in enumerate(run.work, 1) if run.is_affected(one)] or [1]
     which = f"requests {numbers[0]} to {numbers[-1]}" if numbers[1:] else f"request {numbers[0]}"
     what = (
         "the work that under_faults got"

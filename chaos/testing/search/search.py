@@ -83,7 +83,7 @@ class Search:
         self._settings = settings
         self._calm: Run | None = None
 
-    def calm(self, seed: int) -> Run:
+    def run_baseline(self, seed: int) -> Run:
         """The fault-free baseline run for this seed. Seeds with the same `Case.world` share it."""
         if self._calm is None or self._calm.case.world != Case(seed).world:
             self._calm = self._run_with_timeout(Case(seed), self._settings.timeout_s)
@@ -91,7 +91,7 @@ class Search:
 
     def run(self, case: Case) -> Run:
         """Run a case. Its fault-free baseline runs first, which also warms caches and imports."""
-        calm, timeout_s = self.calm(case.seed), self._settings.timeout_s
+        calm, timeout_s = self.run_baseline(case.seed), self._settings.timeout_s
         if case.faults:
             timeout_s = min(timeout_s, 3 * (calm.ended_s - calm.began_s) + _FAULTS_EXTRA_TIME_S)
         return self._run_with_timeout(case, math.ceil(timeout_s))
@@ -100,7 +100,7 @@ class Search:
         """Run the test with each seed's faults. Returns the first failing run, or None."""
         settings, tally, first = self._settings, self.tally, None
         for tried in range(settings.seeds * _TRIES_PER_SEED):
-            calm = self.calm(seed := settings.first_seed + tried)
+            calm = self.run_baseline(seed := settings.first_seed + tried)
             if calm.error:
                 return first or calm
             _require_requests_under_faults(calm)
@@ -108,7 +108,7 @@ class Search:
             if run.error:
                 first = first or run
                 tally.failed.append(seed)
-            elif met := run.met:
+            elif met := run.affected_requests:
                 tally.passed += 1
                 tally.requests += len(met)
             else:
@@ -141,7 +141,7 @@ class Search:
             case = Case(seed, shrink(case.faults, lambda faults: fails_alike(Case(seed, faults))))
         throughout = False
         if case.faults:
-            calm = self.calm(case.seed)
+            calm = self.run_baseline(case.seed)
             lasts_s = 2 * (calm.ended_s - calm.began_s + DURATIONS_S[-1])
             faults = tuple(replace(fault, at_request=0, lasts_s=lasts_s) for fault in case.faults)
             if fails_alike(whole := replace(case, faults=faults)):

@@ -11,7 +11,7 @@ import redis.asyncio as redis
 from chaos.clusters.simulated import SimulatedCluster
 from chaos.errors import SettingError
 from chaos.testing.search.cases import parse_replay
-from chaos.testing.search.report import WHY_RUNS_DIFFER, failure_report
+from chaos.testing.search.report import WHY_RUNS_DIFFER, format_failure
 from chaos.testing.search.running import Hang, run_once
 from chaos.testing.search.search import Search, SearchSettings
 from dynamo import TEXT, DynamoError, QuorumError, SyncClient
@@ -127,7 +127,7 @@ def test_requests_are_read_from_the_wire_and_a_fault_begins_at_one():
         ("n2", "LRANGE l 0 1", "[a, b]", False),
         ("n2", "INCRBY n 1", "no reply", True),
     ]
-    assert done.met == done.work[5:]
+    assert done.affected_requests == done.work[5:]
 
 
 def test_a_test_that_hangs_fails_where_it_waits():
@@ -207,7 +207,7 @@ def test_nodes_that_do_not_recover_are_not_blamed_on_the_application(monkeypatch
 
     search = search_of(test, timeout_s=1)
     finding = search.examine(search.first_failure())
-    assert "a bug of the store" in " ".join(failure_report(finding, search.tally, "test").split())
+    assert "a bug of the store" in " ".join(format_failure(finding, search.tally, "test").split())
 
 
 def test_seeds_whose_faults_meet_no_request_are_no_pass():
@@ -261,7 +261,7 @@ def test_state_that_a_test_keeps_between_runs_is_not_blamed_on_a_fault():
     search = search_of(test)
     finding = search.examine(search.first_failure())
     assert not finding.run.case.faults
-    assert WHY_RUNS_DIFFER in " ".join(failure_report(finding, search.tally, "test").split())
+    assert WHY_RUNS_DIFFER in " ".join(format_failure(finding, search.tally, "test").split())
 
 
 def test_disks_become_full_slow_and_empty():

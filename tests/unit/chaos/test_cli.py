@@ -72,7 +72,7 @@ def refused(*arguments: str) -> str:
 
 
 def orders(batches: list[Batch]) -> list[RunRequest]:
-    return [order for wanted in batches for order in wanted.orders()]
+    return [order for wanted in batches for order in wanted.runs]
 
 
 def kept(directory: Path, command: str, trials: tuple[str, ...] = ()) -> str:
@@ -121,7 +121,7 @@ def test_a_set_is_a_run_of_each_in_a_directory_of_its_own(asked: list[Batch]) ->
     [wanted] = asked
     assert wanted.directory.parent == Path("runs")
     assert wanted.directory.name.endswith("-quick")
-    found = wanted.orders()
+    found = wanted.runs
     assert [order.experiment.id for order in found] == ["E0", "E1", "E6", "E10", "E12", "E19"]
     assert [order.directory.name for order in found] == [one.experiment.name for one in found]
     assert {(order.seed, order.cuts) for order in found} == {(5, ("drop",))}
@@ -160,7 +160,7 @@ def test_the_exit_status_is_the_verdict(
         return verdict
 
     monkeypatch.setattr(batch, "perform", end)
-    monkeypatch.setattr(batch, "report", lambda directory, console: verdict)
+    monkeypatch.setattr(batch, "report_recorded", lambda directory, console: verdict)
     assert typed("run", "baseline").exit_code == status
     assert typed("report", str(tmp_path)).exit_code == status
 
@@ -254,14 +254,14 @@ def test_options_that_there_are_not_are_refused(asked: list[Batch], wrong: tuple
     assert asked == []
 
 
-def nothing_to_proxy(directory: Path, say: object) -> NoReturn:
+def nothing_to_proxy(say: object) -> NoReturn:
     pytest.fail("Toxiproxy was looked for")
 
 
 def test_a_link_that_there_is_not_is_refused_before_anything_is_started(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(batch, "run_toxiproxy", nothing_to_proxy)
+    monkeypatch.setattr(batch, "find_or_install", nothing_to_proxy)
     out = tmp_path / "runs"
     said = refused("run", "E0", "--bypass", "n1>n9", "--out", str(out))
     assert said == "no such links in baseline: n1>n9"
@@ -273,7 +273,7 @@ def test_a_link_that_there_is_not_is_refused_before_anything_is_started(
 def test_where_nothing_can_be_kept_the_place_is_blamed(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(batch, "run_toxiproxy", nothing_to_proxy)
+    monkeypatch.setattr(batch, "find_or_install", nothing_to_proxy)
     file = tmp_path / "file"
     file.write_text("")
     said = refused("run", "E0", "--out", str(file / "runs"))
@@ -284,7 +284,7 @@ def test_where_nothing_can_be_kept_the_place_is_blamed(
 def test_a_run_has_its_directory_for_itself(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(batch, "run_toxiproxy", nothing_to_proxy)
+    monkeypatch.setattr(batch, "find_or_install", nothing_to_proxy)
     monkeypatch.setattr(time, "strftime", lambda form: "now")
     (tmp_path / "now-E0").mkdir()
     said = refused("run", "E0", "--out", str(tmp_path))

@@ -8,7 +8,7 @@ from aiohttp import web
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Outcome
 from chaos.experiments.trial import last_reads
-from chaos.experiments.trial.last_reads import read_all
+from chaos.experiments.trial.last_reads import read_every_key
 from chaos.workloads.clients.lab_client import RequestLog
 from tests.unit.chaos.little_store import little_store
 
@@ -24,7 +24,7 @@ def impatient(monkeypatch):
 async def read(store):
     clock_s = itertools.count(1.0)
     urls = {"n1": store.url, "n2": store.url}
-    return await read_all(PLACES, urls, RequestLog(lambda: next(clock_s)), 5.0)
+    return await read_every_key(PLACES, urls, RequestLog(lambda: next(clock_s)), 5.0)
 
 
 async def test_every_key_is_read_through_every_node(monkeypatch):

@@ -1,6 +1,5 @@
 """What the runner makes of the nodes' logs, and of nodes that are not as the script left them."""
 
-import asyncio
 import itertools
 import json
 from collections.abc import Callable, Iterable
@@ -17,7 +16,6 @@ from chaos.experiments.catalogue.baseline import Baseline
 from chaos.experiments.runner import real_run
 from chaos.experiments.runner.real_run import (
     RunRequest,
-    _beside,
     _died,
     _last_look,
     _performed,
@@ -278,30 +276,3 @@ class Silent:
 
     def say(self, text: str) -> None:
         pass
-
-
-# What is done beside
-
-
-async def test_what_is_done_beside_has_ended_with_the_block() -> None:
-    ended = []
-
-    async def work() -> None:
-        try:
-            await asyncio.sleep(60)
-        finally:
-            await asyncio.sleep(0)  # putting away takes its time
-            ended.append("put away")
-
-    async with _beside(work()):
-        await asyncio.sleep(0)
-    assert ended == ["put away"]
-
-
-async def test_what_fails_beside_fails_who_waits_for_it() -> None:
-    async def work() -> None:
-        raise ClusterError("no probes")
-
-    with pytest.raises(ClusterError, match="no probes"):
-        async with _beside(work()) as working:
-            await working

@@ -9,7 +9,7 @@ from chaos.clusters.local.waiting import wait_until
 from chaos.errors import MeshError
 from chaos.experiments.trial import sampling
 from chaos.experiments.trial.deployments.deployment import ProxiedDeployment
-from chaos.experiments.trial.sampling import KEPT, Sampler
+from chaos.experiments.trial.sampling import KEPT_FIGURES, Sampler
 from tests.unit.chaos.stand_ins import NAMES, Cluster
 
 PLACE = ("siblings", "b", "k")
@@ -34,21 +34,21 @@ async def test_a_sample_shows_what_every_node_says_and_does(cluster: Cluster) ->
     await cluster.nodes["n2"].kill()
     cluster.nodes["n3"].pause()
     cluster.observer.seen["n1"] |= {"up": 1.0, "sys_logger_version": 3.0}
-    await cluster.sampler.look()
+    await cluster.sampler.take_sample()
     [sample] = cluster.sampler.samples
     assert sample.states == {"n1": "serving", "n2": "stopped", "n3": "paused"}
     assert sample.nodes.keys() == {"n1"}  # nobody asks those that cannot answer
     assert sample.nodes["n1"]["up"] == 1.0
-    assert sample.nodes["n1"].keys() <= KEPT
+    assert sample.nodes["n1"].keys() <= KEPT_FIGURES
     assert sample.at_s == cluster.clock_s.now_s
     assert sample.link_bytes == {"n1>n2": 7}
 
 
 async def test_objects_are_compared_only_if_some_are_watched(cluster: Cluster) -> None:
     cluster.observer.unlike = 1
-    await cluster.sampler.look()
+    await cluster.sampler.take_sample()
     cluster.sampler.watched = {PLACE: NAMES}
-    await cluster.sampler.look()
+    await cluster.sampler.take_sample()
     assert [(s.watched, s.divergent) for s in cluster.sampler.samples] == [(0, None), (1, 1)]
 
 
@@ -58,7 +58,7 @@ async def test_a_sample_without_what_links_carried_is_better_than_none(cluster: 
 
     cluster.mesh.link_bytes, cluster._mesh = fail, cluster.mesh
     cluster.count_link_bytes = partial(ProxiedDeployment.count_link_bytes, cluster)
-    await cluster.sampler.look()
+    await cluster.sampler.take_sample()
     assert cluster.sampler.samples[0].link_bytes == {}
     assert cluster.sampler.samples[0].nodes.keys() == set(NAMES)
 
@@ -95,33 +95,33 @@ async def test_what_ends_the_block_is_not_hidden_by_the_looks(cluster: Cluster) 
 
 async def test_hints_are_summed_over_nodes_and_only_the_newest_count(cluster: Cluster) -> None:
     hints(cluster, "n1", stored=2, held=2)
-    await cluster.sampler.look()
+    await cluster.sampler.take_sample()
     hints(cluster, "n1", stored=5, delivered=3, superseded=1, expired=1, held=0)
     hints(cluster, "n3", stored=4, held=4)
-    await cluster.sampler.look()
+    await cluster.sampler.take_sample()
     expected = {"stored": 9, "delivered": 3, "superseded": 1, "expired": 1, "held": 4}
     assert cluster.sampler.hints() == expected
 
 
 async def test_hints_of_a_process_that_came_back_are_counted_once(cluster: Cluster) -> None:
     hints(cluster, "n1", stored=5, held=5)
-    await cluster.sampler.look()
+    await cluster.sampler.take_sample()
     await cluster.nodes["n1"].kill()
-    await cluster.sampler.look()
+    await cluster.sampler.take_sample()
     assert cluster.sampler.hints()["stored"] == 5
     await cluster.nodes["n1"].start()
     hints(cluster, "n1", delivered=5, held=0)  # the disk still knows of all five
-    await cluster.sampler.look()
+    await cluster.sampler.take_sample()
     kept = cluster.sampler.hints()
     assert (kept["stored"], kept["delivered"], kept["held"]) == (5, 5, 0)
 
 
 async def test_hints_of_a_disk_that_was_lost_are_still_counted(cluster: Cluster) -> None:
     hints(cluster, "n1", stored=5, held=5)
-    await cluster.sampler.look()
-    cluster.sampler.disk_lost("n1")
+    await cluster.sampler.take_sample()
+    cluster.sampler.note_lost_disk("n1")
     hints(cluster, "n1", stored=1, held=1)
-    await cluster.sampler.look()
+    await cluster.sampler.take_sample()
     kept = cluster.sampler.hints()
     assert (kept["stored"], kept["held"]) == (6, 1)
 

@@ -139,7 +139,7 @@ async def test_what_was_counted_on_a_disk_that_is_lost_is_not_forgotten(cluster:
     async with breaking(stage, "wipe n1"):
         pass
     cluster.observer.seen["n1"]["hints_stored_total"] = 1.0
-    await cluster.sampler.look()
+    await cluster.sampler.take_sample()
     assert cluster.sampler.hints()["stored"] == 4
 
 

@@ -196,24 +196,13 @@ async def _report_progress(say: LinePrinter) -> None:
 
 
 @asynccontextmanager
-async def run_toxiproxy(
-    directory: Path, say: LinePrinter
-) -> AsyncIterator[tuple[ToxiproxyClient, str]]:
-    """A server and its version. One that is started here logs into `directory`.
-
-    Raises:
-        ServerMissing: there is none.
-        MeshError: it does not start.
-    """
-    async with open_server(await find_or_install(say), directory) as server:
-        yield server
-
-
-@asynccontextmanager
 async def open_server(
     found: ToxiproxyLocation, directory: Path
 ) -> AsyncIterator[tuple[ToxiproxyClient, str]]:
-    """Start the server that was found, or connect to it if it runs already."""
+    """Start the server that was found, logging into `directory`, or connect to it if it runs.
+
+    Yields a client and the server's version. Raises `MeshError` if it does not start.
+    """
     if found.binary is not None:
         async with ToxiproxyServer(found.binary, directory) as server:
             yield server.api, server.version

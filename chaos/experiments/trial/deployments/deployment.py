@@ -13,7 +13,7 @@ from chaos.clusters.observer import ObjectKey, Observer
 from chaos.clusters.proxies.mesh import Mesh, NodePorts, Route
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.errors import MeshError
-from chaos.experiments.trial.last_reads import read_all
+from chaos.experiments.trial.last_reads import read_every_key
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
 from chaos.faults.links import Link
 from chaos.workloads.clients.lab_client import RequestLog
@@ -78,7 +78,7 @@ class Deployment(ABC):
         """Whether the servers agree again. Of the `nodes`, only these are asked."""
         return await self.observer.all_equal(nodes)
 
-    async def read_all(
+    async def read_every_key(
         self,
         places: Mapping[ObjectKey, ConsistencyMode],
         nodes: Sequence[str],
@@ -87,7 +87,7 @@ class Deployment(ABC):
     ) -> tuple[Operation, ...]:
         """Read each object in its mode, past the faults of links. Returns failed attempts too."""
         urls, once = {node: self.cluster.url(node) for node in nodes}, self._plan.light_sampling
-        return await read_all(places, urls, history, timeout_s, self.login, once=once)
+        return await read_every_key(places, urls, history, timeout_s, self.login, once=once)
 
     async def wait_for_moves(self, within_s: float) -> bool:
         """Wait until no data moves between servers. Returns False after `within_s`."""
@@ -133,7 +133,7 @@ class ProxiedDeployment(Deployment):
         await cleanup.enter_async_context(self._mesh)
 
     def address_of(self, link: Link) -> Address:
-        return self._mesh.dialled(link)
+        return self._mesh.address_of(link)
 
     async def count_link_bytes(self) -> Mapping[str, int]:
         try:

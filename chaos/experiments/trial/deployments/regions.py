@@ -74,7 +74,7 @@ class LinkedRegions(DynamoNodes):
         cards = {}
         for name, other in permutations(self._clusters, 2):
             links = zip(self.nodes_of(other), self.nodes_of(name), strict=True)
-            addresses = [str(self._mesh.dialled(Link(*link))) for link in links]
+            addresses = [str(self._mesh.address_of(Link(*link))) for link in links]
             async with admin_of(self._clusters[name]) as client:
                 cards[other] = await client.regions.card(name, addresses)
         for name, card in cards.items():

@@ -172,7 +172,7 @@ class RedisWithSentinel(ProxiedDeployment):
         named = [await _ask(self._own[sentinel], *words) for sentinel in SENTINELS]
         return None not in named and named.count(named[0]) == len(named)
 
-    async def read_all(
+    async def read_every_key(
         self,
         places: Mapping[ObjectKey, ConsistencyMode],
         nodes: Sequence[str],
