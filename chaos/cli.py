@@ -26,9 +26,9 @@ from chaos.experiments.catalogue.matrix import FAULTS, Matrix
 from chaos.experiments.catalogue.soak import Soak
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner import batch, files
-from chaos.experiments.runner.doctor import examine
+from chaos.experiments.runner.doctor import check_machine
 from chaos.experiments.runner.real_run import RunRequest
-from chaos.experiments.trial.deployments.deployment import Wiring
+from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.faults.links import CutKind, Link
 from chaos.report.checked import show_history_verdict
 
@@ -227,7 +227,7 @@ def replay(directory: Path) -> None:
 
     Load and faults are the same, but the timing of processes differs.
     """
-    main(batch.arguments_of(directory))
+    main(batch.replay_arguments(directory))
 
 
 @main.command()
@@ -282,7 +282,7 @@ def ring(out: Path) -> None:
 def doctor() -> None:
     """Check that experiments can run here, and install what is missing."""
     console = Console(highlight=False)
-    probes = asyncio.run(examine(lambda line: console.print(line, markup=False)))
+    probes = asyncio.run(check_machine(lambda line: console.print(line, markup=False)))
     failed = [probe for probe in probes if not probe.passed]
     for probe in failed:
         console.print(f"✘ {probe.name}: {probe.description}", markup=False)
@@ -298,7 +298,7 @@ def _perform(
 ) -> None:
     seed = random.randrange(SEED_MAX) if options["seed"] is None else options["seed"]
     directory = options["out"] / f"{time.strftime('%Y%m%d-%H%M%S')}-{title}"
-    wiring = Wiring(
+    wiring = ClusterOverrides(
         node_command=_program(options["node_command"]),
         bypassed=frozenset(map(_link, options["bypassed"])),
         secure=options["secure"],

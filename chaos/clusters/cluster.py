@@ -23,7 +23,7 @@ from chaos.clusters.local.waiting import wait_until
 from chaos.errors import ClusterError, NodeLost, SettingError
 from chaos.faults.active import ActiveFaults
 from chaos.faults.fault import Fault
-from chaos.faults.kinds import Scope
+from chaos.faults.kinds import FaultScope
 from chaos.faults.links import LinkEffect, all_links
 from dynamo.errors import DynamoError
 from dynamo.local.server_process import ProcessState
@@ -285,4 +285,4 @@ class Cluster(ABC):
 
 
 def _are_deadly(faults: NodeFaults) -> bool:
-    return any(one.scope is Scope.PROCESS and one.kind != "pause" for one in faults.values())
+    return any(one.scope is FaultScope.PROCESS and one.kind != "pause" for one in faults.values())

@@ -10,8 +10,8 @@ from chaos.checkers.predictions.availability import READ, can_be_answered
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.faults.active import ActiveFaults
-from chaos.faults.kinds import Scope, kinds_in
-from chaos.faults.links import unanswered
+from chaos.faults.kinds import FaultScope, kinds_in
+from chaos.faults.links import unanswered_pairs
 
 Pair = tuple[str, str]
 
@@ -37,7 +37,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         cuts: (source, target), where nothing that the source sends reaches the target.
         delays: (source, target, milliseconds).
         others: a sentence for each other fault, apart from kills and pauses.
-        unanswered: (caller, callee), where a cut keeps the caller from getting answers.
+        unanswered_pairs: (caller, callee), where a cut keeps the caller from getting answers.
         unsteady: (caller, callee), where the link is so bad that it may act like a cut one.
         bad_disks: the nodes with a fault of the disk, which may act like nodes that are down.
     """
@@ -46,7 +46,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
     cuts: Sequence[Pair] = ()
     delays: Sequence[tuple[str, str, int]] = ()
     others: Sequence[str] = ()
-    unanswered: Sequence[Pair] = ()
+    unanswered_pairs: Sequence[Pair] = ()
     unsteady: Sequence[Pair] = ()
     bad_disks: Sequence[str] = ()
 
@@ -56,12 +56,12 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         cuts, delays = faults.cuts(), faults.by_direction(["delay"])
         unsteady = {
             (link.source, link.target)
-            for kind in kinds_in(Scope.TRAFFIC)
+            for kind in kinds_in(FaultScope.TRAFFIC)
             for direction, fault in faults.by_direction([kind]).items()
             if kind != "delay" or fault.delay_ms + fault.jitter_ms > _HARMLESS_DELAY_MS
             for link, _ in direction.streams
         }
-        of_links = (fault for fault, _ in faults if fault.scope is Scope.TRAFFIC)
+        of_links = (fault for fault, _ in faults if fault.scope is FaultScope.TRAFFIC)
         of_nodes = [(node, one) for node in nodes for one in faults.on_node(node).values()]
         others = [*of_links, *(replace(one, groups=((node,),)) for node, one in of_nodes)]
         return cls(
@@ -73,9 +73,11 @@ class ClusterState(Struct, frozen=True, kw_only=True):
                 for fault in others
                 if fault.kind not in ("delay", "kill", "pause") and not fault.has_no_effect
             ],
-            unanswered=sorted({pair for how in cuts for pair in unanswered(cuts[how], how)}),
+            unanswered_pairs=sorted(
+                {pair for how in cuts for pair in unanswered_pairs(cuts[how], how)}
+            ),
             unsteady=sorted(pair for pair in unsteady if nodes.keys() >= {*pair}),
-            bad_disks=[node for node, fault in of_nodes if fault.scope is Scope.DISK],
+            bad_disks=[node for node, fault in of_nodes if fault.scope is FaultScope.DISK],
         )
 
     @property
@@ -97,7 +99,10 @@ class ClusterState(Struct, frozen=True, kw_only=True):
 
     def reaches(self, source: str, target: str) -> bool:
         """Whether `source` gets answers from `target`."""
-        return {source, target} <= set(self.serving) and (source, target) not in self.unanswered
+        return {source, target} <= set(self.serving) and (
+            source,
+            target,
+        ) not in self.unanswered_pairs
 
     def expects_up(self, source: str, target: str) -> bool | None:
         """Whether the failure detector of `source` should eventually see `target` as up.
@@ -129,7 +134,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             worst = structs.replace(
                 self,
                 nodes={name: one for name, one in self.nodes.items() if name not in self.bad_disks},
-                unanswered=[*self.unanswered, *self.unsteady],
+                unanswered_pairs=[*self.unanswered_pairs, *self.unsteady],
                 unsteady=(),
                 bad_disks=(),
             )

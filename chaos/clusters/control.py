@@ -25,7 +25,7 @@ from chaos.clusters.real.conflicts import describe_conflicts
 from chaos.clusters.real.startup import ADDED_NODES_MAX, reset_cluster, start_proxied_cluster
 from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
 from chaos.faults.fault import Fault, parse_groups
-from chaos.faults.kinds import Scope, kinds_in
+from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import Link
 from dynamo.client.client import Client
 from dynamo.core.reports.wording import pluralize
@@ -184,7 +184,7 @@ class ClusterControl:
         """Restart or resume these nodes (by default all), and wait for hinted handoff."""
         async with self._one_at_a_time():
             names = [node.name for node in self._named(nodes or ",".join(self.nodes))]
-            self._cluster.faults.end(kinds_in(Scope.PROCESS), names)
+            self._cluster.faults.end(kinds_in(FaultScope.PROCESS), names)
             return self._record(f"start {nodes}", await self._repair(names))
 
     async def recover(self) -> str:

@@ -133,7 +133,7 @@ class Observer:
             bucket_type, bucket, key = place
             primaries: tuple[str, ...] = ()
             stand_ins: tuple[str, ...] = ()
-            for node in first_of_each(nodes):
+            for node in first_node_of_each_region(nodes):
                 found = await self.client(node).bucket(bucket, bucket_type=bucket_type).locate(key)
                 primaries += _names(node, found["primaries"])
                 stand_ins += _names(node, found["stand_ins"])
@@ -193,7 +193,7 @@ class Observer:
         is_left = any(of["hints_held"] or of.get("orphan_partitions") for of in figures.values())
         if is_left or len(figures) < len(nodes):
             return False
-        return all([await self._has_equal_trees(node) for node in first_of_each(nodes)])
+        return all([await self._has_equal_trees(node) for node in first_node_of_each_region(nodes)])
 
     async def _has_equal_trees(self, node: str) -> bool:
         with suppress(DynamoError):
@@ -242,7 +242,7 @@ class Observer:
         return dict(filter(None, await asyncio.gather(*map(one, nodes))))
 
 
-def first_of_each(nodes: Sequence[str]) -> list[str]:
+def first_node_of_each_region(nodes: Sequence[str]) -> list[str]:
     """One node of each region."""
     return sorted({region_of(node): node for node in reversed(nodes)}.values())
 

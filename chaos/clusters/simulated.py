@@ -59,7 +59,7 @@ class SimulatedCluster(Cluster):
             return ProcessState.STOPPED
         if machine.gave_up is not None:
             return ProcessState.DIED
-        if machine.frozen:
+        if machine.is_paused:
             return ProcessState.PAUSED
         return ProcessState.SERVING if machine.serving else ProcessState.STARTING
 
@@ -113,8 +113,8 @@ class SimulatedCluster(Cluster):
         self._set_disk(node, {})  # as a real node, it starts on a sound disk
 
     def _set_paused(self, node: str, *, is_paused: bool) -> None:
-        if is_paused != self._machine(node).frozen:
-            (self._world.freeze if is_paused else self._world.thaw)(node)
+        if is_paused != self._machine(node).is_paused:
+            (self._world.pause if is_paused else self._world.resume)(node)
 
     async def _set_clock(self, node: str, offset_s: float) -> None:
         self._world.set_clock(node, round(1000 * offset_s))
@@ -141,14 +141,16 @@ class SimulatedCluster(Cluster):
         self._snapshots.pop(node)()
 
     async def _ask_peers_up(self, node: str) -> Collection[str]:
-        return [one for one in self.nodes if one == node or self._world.thinks(node, one) == "up"]
+        return [
+            one for one in self.nodes if one == node or self._world.peer_status(node, one) == "up"
+        ]
 
     async def _ask_hint_targets(self, node: str) -> Collection[str]:
         return list(self._world.node(node).stores.hints.targets())
 
     async def _why_replicas_differ(self) -> str:
         world = self._world
-        if world.unwell():
+        if world.disagreements():
             return "the nodes do not agree on the cluster"
         if any(node.time.why_unsynchronised for node in world.running()):
             return "the nodes do not agree on the time"

@@ -13,7 +13,7 @@ import click
 
 from chaos.demo import address
 from chaos.errors import LabError
-from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, Scope
+from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, FaultScope
 
 _DATA_DIR_DEFAULT: Final = Path("dynamo-demo")
 _ANSWER_S_MAX: Final = 240.0  # HTTP timeout; longer than all deadlines of one subcommand together
@@ -21,9 +21,9 @@ _ANSWER_S_MAX: Final = 240.0  # HTTP timeout; longer than all deadlines of one s
 _REFUSED_KINDS: Final = ("lose-replies", "power-cut")
 """The demo answers these with the reason why it cannot make them, so its help leaves them out."""
 
-_NOTES: Final[dict[str | Scope, str]] = {
+_NOTES: Final[dict[str | FaultScope, str]] = {
     "split": "The nodes that are not named are one more side. A split replaces all earlier cuts. ",
-    Scope.TRAFFIC: "With one side, it affects all links from there to other nodes. ",
+    FaultScope.TRAFFIC: "With one side, it affects all links from there to other nodes. ",
 }
 _OPTION_HELP: Final = {
     "one_way": "Affect only what the first group sends, requests and replies.",
@@ -152,7 +152,7 @@ def _make_fault_command(name: str, kind: FaultKind) -> click.Command:
             else click.Argument([field], metavar="SECONDS", type=value_type)
         )
     examples = re.sub(r" \[.*?\]", "", kind.example), re.sub(r"[][]", "", kind.example)
-    ending = "`start` ends it." if kind.scope is Scope.PROCESS else "`heal` ends it."
+    ending = "`start` ends it." if kind.scope is FaultScope.PROCESS else "`heal` ends it."
     return _VerbCommand(
         name,
         params=params,

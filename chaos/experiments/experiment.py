@@ -14,7 +14,7 @@ from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.rules.standard import check_standard_rules
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan
-from chaos.experiments.trial.run_plan import play
+from chaos.experiments.trial.run_plan import run_plan
 
 Expectation = Callable[[Sequence[Trial]], Findings]
 """Measures something in all trials, and reports it as outcomes, measurements and tables."""
@@ -83,7 +83,7 @@ class Experiment(ABC):
 
     async def run_trial(self, stage: TrialContext) -> None:
         """Run the load and the faults of one trial; the caller starts and ends the cluster."""
-        await play(stage)
+        await run_plan(stage)
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
         """What is checked in each trial: what holds for any single cluster, and `safety`."""

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from chaos.checkers.recordings.modes import STRICT, Conflicts, ConsistencyMode, N
 from chaos.errors import SettingError
 from chaos.faults.fault import Fault, parse_groups
-from chaos.faults.kinds import Scope
+from chaos.faults.kinds import FaultScope
 from dynamo.core.typos import suspected_name
 
 TEMPLATE: Final = """\
@@ -236,7 +236,11 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
         one, other = file.spec(a), file.spec(b)
         is_at_once = a.at_s < b.at_s + b.lasts_s and b.at_s < a.at_s + a.lasts_s
         shared = sorted({*one.nodes} & {*other.nodes})
-        if is_at_once and shared and {one.scope, other.scope} <= {Scope.PROCESS, Scope.CLOCK}:
+        if (
+            is_at_once
+            and shared
+            and {one.scope, other.scope} <= {FaultScope.PROCESS, FaultScope.CLOCK}
+        ):
             raise SettingError(
                 f"[[faults]] number {first} and {second}: both stop {shared[0]} at the same time;"
                 " give one a later at_s"

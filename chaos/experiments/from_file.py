@@ -26,10 +26,16 @@ from chaos.experiments.file_format import ExperimentFile, FaultTable, Quorum
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.moves import check_move, measure_phases
 from chaos.experiments.measurements.partitions import measure_stale_reads
-from chaos.experiments.trial.plan import PARTITIONS, LoadSpec, MembershipChange, TrialPlan, crew
+from chaos.experiments.trial.plan import (
+    PARTITIONS,
+    LoadSpec,
+    MembershipChange,
+    TrialPlan,
+    clients_for_sides,
+)
 from chaos.faults.fault import parse_groups
-from chaos.faults.kinds import Scope, kinds_in
-from chaos.faults.links import PAST, CutKind, preferred
+from chaos.faults.kinds import FaultScope, kinds_in
+from chaos.faults.links import PAST, CutKind, preferred_cut
 from chaos.faults.schedule import KillTrigger, ScheduledFault
 from chaos.report.words import percent
 from chaos.workloads.counters import DataTypeUpdates
@@ -40,7 +46,7 @@ from chaos.workloads.registers import Registers
 from chaos.workloads.workload import Workload
 from chaos.workloads.write_once import WriteOnce
 
-_PREDICTABLE_KINDS: Final = frozenset({*kinds_in(Scope.CUT), "kill", "pause"})
+_PREDICTABLE_KINDS: Final = frozenset({*kinds_in(FaultScope.CUT), "kill", "pause"})
 _MEASURES: Final = {
     "refused": "requests are refused",
     "stale": "reads are stale",
@@ -91,7 +97,7 @@ class FileExperiment(Experiment):
         if self.file.each_cut:
             return tuple(self._plan(cut, f"links {PAST[CutKind(cut)]}", cut) for cut in cuts)
         title = "; ".join(str(self.file.spec(timed)) for timed in self.file.faults)
-        return (self._plan("faults", title, preferred(cuts)),)
+        return (self._plan("faults", title, preferred_cut(cuts)),)
 
     def _plan(self, name: str, title: str, how: str) -> TrialPlan:
         file, members = self.file, self.file.members
@@ -101,7 +107,9 @@ class FileExperiment(Experiment):
         sides = dict(zip(ascii_uppercase if groups[1:] else ["all"], groups, strict=False))
         # An application's clients would fail over. The lab's clients do not, so they avoid the
         # nodes that will be killed or paused, or leave.
-        down = {node for fault in specs if fault.scope is Scope.PROCESS for node in fault.nodes}
+        down = {
+            node for fault in specs if fault.scope is FaultScope.PROCESS for node in fault.nodes
+        }
         down = set() if file.clients else down.union(members.leaving)
         change = MembershipChange(
             through=members.through,
@@ -114,7 +122,9 @@ class FileExperiment(Experiment):
             title=title,
             nodes=file.names,
             sides=sides,
-            clients=crew({s: [n for n in of if n not in down] or of for s, of in sides.items()}),
+            clients=clients_for_sides(
+                {s: [n for n in of if n not in down] or of for s, of in sides.items()}
+            ),
             node=msgspec.to_builtins(file.settings),
             load=[
                 LoadSpec(
@@ -128,7 +138,9 @@ class FileExperiment(Experiment):
             ],
             faults=[
                 ScheduledFault(
-                    replace(fault, how=fault.how or how) if fault.scope is Scope.CUT else fault,
+                    replace(fault, how=fault.how or how)
+                    if fault.scope is FaultScope.CUT
+                    else fault,
                     timed.lasts_s,
                     at_s=timed.at_s,
                     after_detection=_is_noticeable(file),
@@ -205,7 +217,7 @@ def _caption(file: ExperimentFile, timed: FaultTable) -> str:
 def _is_noticeable(file: ExperimentFile) -> bool:
     times = {(timed.at_s, timed.lasts_s) for timed in file.faults}
     faults = [file.spec(timed) for timed in file.faults]
-    hows = {fault.how for fault in faults if fault.scope is Scope.CUT}
+    hows = {fault.how for fault in faults if fault.scope is FaultScope.CUT}
     return len(times) == 1 >= len(hows) and all(one.kind in _PREDICTABLE_KINDS for one in faults)
 
 

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from chaos.faults import links
 from chaos.faults.fault import Fault, parse_groups
-from chaos.faults.kinds import KINDS, Scope, kinds_in
+from chaos.faults.kinds import KINDS, FaultScope, kinds_in
 from chaos.faults.links import CutKind, Direction, Link, LinkEffect, Toxic, TrafficKind
 
 Target = Direction | str
@@ -37,7 +37,7 @@ class ActiveFaults:
         """
         targets = frozenset[Target](fault.directions(nodes, clients) or fault.nodes)
         if key is None:
-            kinds = kinds_in(Scope.CUT) if fault.scope is Scope.CUT else [fault.kind]
+            kinds = kinds_in(FaultScope.CUT) if fault.scope is FaultScope.CUT else [fault.kind]
             self.end(kinds, None if fault.kind == "split" else targets)
         self._faults[key or object()] = (fault, targets)
 
@@ -70,7 +70,7 @@ class ActiveFaults:
             between = links.split(sides if target else [*sides, [*nodes, *clients]])
             targets = {one for traffic in TrafficKind for one in links.only(traffic, between)}
             targets.update(() if target else sides[0])
-        self.end(KINDS.keys() - kinds_in(Scope.PROCESS), targets)
+        self.end(KINDS.keys() - kinds_in(FaultScope.PROCESS), targets)
 
     def on_node(self, node: str) -> dict[str, Fault]:
         """The faults of one node, by kind."""
@@ -89,7 +89,7 @@ class ActiveFaults:
         """The directions that are cut, by what happens to their bytes."""
         found: dict[CutKind, set[Direction]] = {}
         for fault, targets in self:
-            if fault.scope is Scope.CUT:
+            if fault.scope is FaultScope.CUT:
                 directions = (one for one in targets if isinstance(one, Direction))
                 found.setdefault(fault.cut_kind, set()).update(directions)
         return found
@@ -97,7 +97,7 @@ class ActiveFaults:
     def link_effect(self, existing: Collection[Link]) -> LinkEffect:
         """What all faults together do to these links."""
         toxics: dict[Link, dict[str, Toxic]] = {}
-        for kind in kinds_in(Scope.TRAFFIC):
+        for kind in kinds_in(FaultScope.TRAFFIC):
             for direction, fault in sorted(self.by_direction([kind]).items()):
                 for link, stream in direction.streams:
                     if link in existing and (toxic := fault.make_toxic(stream)):

@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 
 from chaos.errors import SettingError
 from chaos.faults import links
-from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, Scope
+from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, FaultScope
 from chaos.faults.links import CutKind, Direction, Link, Stream, Toxic, TrafficKind
 from dynamo.core.reports.wording import list_nodes, subject_and_verb
 from dynamo.core.typos import suspected_name
@@ -122,14 +122,14 @@ class Fault:
         return f"{text} (links {links.PAST[CutKind(self.how)]})" if self.how else text
 
     @property
-    def scope(self) -> Scope:
+    def scope(self) -> FaultScope:
         """What it breaks."""
         return KINDS[self.kind].scope
 
     @property
     def is_of_links(self) -> bool:
         """Whether it breaks links, and not nodes."""
-        return self.scope in (Scope.CUT, Scope.TRAFFIC)
+        return self.scope in (FaultScope.CUT, FaultScope.TRAFFIC)
 
     @property
     def has_no_effect(self) -> bool:

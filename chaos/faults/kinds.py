@@ -19,7 +19,7 @@ CLOCK_OFFSET_S_MAX: Final = 86_400
 _SLICE_GAP_US: Final = 300
 
 
-class Option(NamedTuple):
+class FaultOption(NamedTuple):
     """An option of faults, which is a field of `Fault`.
 
     Attributes:
@@ -34,24 +34,24 @@ class Option(NamedTuple):
     rule: str
 
 
-def _whole_number(flag: str, noun: str, least: int, most: int, unit: str) -> Option:
+def _whole_number(flag: str, noun: str, least: int, most: int, unit: str) -> FaultOption:
     rule = f"{noun} is from {least} to {most} whole {unit}"
-    return Option(flag, int, lambda value: type(value) is int and least <= value <= most, rule)
+    return FaultOption(flag, int, lambda value: type(value) is int and least <= value <= most, rule)
 
 
-def _choice(flag: str, *choices: str) -> Option:
-    return Option(flag, str, ("", *choices).__contains__, f"{flag} is {' or '.join(choices)}")
+def _choice(flag: str, *choices: str) -> FaultOption:
+    return FaultOption(flag, str, ("", *choices).__contains__, f"{flag} is {' or '.join(choices)}")
 
 
 OPTIONS: Final = {
-    "one_way": Option("--one-way", bool, lambda _: True, ""),
+    "one_way": FaultOption("--one-way", bool, lambda _: True, ""),
     "only": _choice("--only", "requests", "replies"),
     "how": _choice("--how", *CutKind),
     "delay_ms": _whole_number("--ms", "a delay", 0, DELAY_MS_MAX, "ms"),
     "jitter_ms": _whole_number("--jitter-ms", "a jitter", 0, DELAY_MS_MAX, "ms"),
     "kb_per_s": _whole_number("--kb-per-s", "a rate", 1, 10**6, "kB/s"),
     "size_bytes": _whole_number("--bytes", "a size", 1, 10**9, "bytes"),
-    "offset_s": Option(
+    "offset_s": FaultOption(
         "",
         float,
         lambda value: type(value) in (int, float) and abs(value) <= CLOCK_OFFSET_S_MAX,
@@ -60,7 +60,7 @@ OPTIONS: Final = {
 }
 
 
-class Scope(enum.Enum):
+class FaultScope(enum.Enum):
     """What a kind of fault breaks."""
 
     CUT = "links, which carry nothing"
@@ -80,10 +80,10 @@ class FaultKind(NamedTuple):
         recorded_as: its `kind` in recordings.
         groups: how many groups of nodes it takes.
         options: the options that it takes, with their defaults.
-        toxic: for `Scope.TRAFFIC`: makes the toxic of one stream, given the options.
+        toxic: for `FaultScope.TRAFFIC`: makes the toxic of one stream, given the options.
     """
 
-    scope: Scope
+    scope: FaultScope
     example: str
     summary: str
     sentence: str
@@ -98,7 +98,7 @@ _BOTH_WAYS: Final = {"one_way": False, "only": ""}
 
 KINDS: Final[Mapping[str, FaultKind]] = {
     "split": FaultKind(
-        Scope.CUT,
+        FaultScope.CUT,
         "split n1,n2 n3,n4,n5",
         "Partition the network into sides.",
         "{separation}",
@@ -107,7 +107,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         options={"how": ""},
     ),
     "cut": FaultKind(
-        Scope.CUT,
+        FaultScope.CUT,
         "cut n1 n2 [--one-way]",
         "Cut the links between two nodes or groups.",
         "{separation}",
@@ -116,7 +116,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         options={**_BOTH_WAYS, "how": ""},
     ),
     "ring": FaultKind(
-        Scope.CUT,
+        FaultScope.CUT,
         "ring n1,n2,n3,n4,n5",
         "Let each node reach only its neighbours, so that each has another majority.",
         "{nodes} reach only their neighbours on a circle",
@@ -124,7 +124,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         options={"how": ""},
     ),
     "delay": FaultKind(
-        Scope.TRAFFIC,
+        FaultScope.TRAFFIC,
         "delay n1 [n2] --ms 200",
         "Slow the links between two groups, or all of one.",
         "{messages} take {delay} ms longer",
@@ -134,7 +134,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         toxic=lambda stream, delay_ms, jitter_ms, **_: links.latency(stream, delay_ms, jitter_ms),
     ),
     "throttle": FaultKind(
-        Scope.TRAFFIC,
+        FaultScope.TRAFFIC,
         "throttle n1 [n2] --kb-per-s 50",
         "Limit the rate of each connection on these links.",
         "{messages} flow at {kb_per_s} kB/s",
@@ -144,7 +144,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         toxic=lambda stream, kb_per_s, **_: links.bandwidth(stream, kb_per_s),
     ),
     "slice": FaultKind(
-        Scope.TRAFFIC,
+        FaultScope.TRAFFIC,
         "slice n1 [n2] --bytes 20",
         "Deliver the bytes on these links in small pieces.",
         "{messages} arrive in slices of {size_bytes} bytes",
@@ -156,7 +156,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         ),
     ),
     "tear": FaultKind(
-        Scope.TRAFFIC,
+        FaultScope.TRAFFIC,
         "tear n1 [n2] --bytes 500",
         "Close each connection on these links in the middle of a message.",
         "{messages} are torn after {size_bytes} bytes of a connection",
@@ -166,7 +166,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         toxic=lambda stream, size_bytes, **_: links.limit_data(stream, size_bytes),
     ),
     "reset-links": FaultKind(
-        Scope.TRAFFIC,
+        FaultScope.TRAFFIC,
         "reset-links n1 [n2]",
         "Reset each connection on these links at its next bytes.",
         "{messages} end in a reset of their connection",
@@ -177,7 +177,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
     ),
     # It resets the connection instead of dropping the reply, or a client without a timeout hangs.
     "lose-replies": FaultKind(
-        Scope.TRAFFIC,
+        FaultScope.TRAFFIC,
         "lose-replies n1",
         "Let nodes carry out their clients' requests, and lose the replies.",
         "{nodes_carry} out clients' requests, but the replies are lost",
@@ -185,42 +185,42 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         toxic=links.reset_peer,
     ),
     "kill": FaultKind(
-        Scope.PROCESS,
+        FaultScope.PROCESS,
         "kill n1",
         "Crash nodes with SIGKILL; their data stays.",
         "{nodes_are} killed",
         recorded_as="kill",
     ),
     "pause": FaultKind(
-        Scope.PROCESS,
+        FaultScope.PROCESS,
         "pause n1",
         "Freeze nodes, while their connections stay open.",
         "{nodes_are} paused",
         recorded_as="pause",
     ),
     "power-cut": FaultKind(
-        Scope.PROCESS,
+        FaultScope.PROCESS,
         "power-cut n1",
         "Crash nodes, and take from their disks what was not synced.",
         "{nodes_are} without power",
         recorded_as="kill",
     ),
     "wipe": FaultKind(
-        Scope.PROCESS,
+        FaultScope.PROCESS,
         "wipe n1",
         "Crash nodes, and empty their disks.",
         "{nodes_are} killed, and {their_disks_are} wiped",
         recorded_as="kill",
     ),
     "fill-disk": FaultKind(
-        Scope.DISK,
+        FaultScope.DISK,
         "fill-disk n1",
         "Leave no free space on the disks of nodes.",
         "{disks_are} full",
         recorded_as="full",
     ),
     "slow-disk": FaultKind(
-        Scope.DISK,
+        FaultScope.DISK,
         "slow-disk n1 --ms 200",
         "Make each durable write of nodes take longer.",
         "{disks_are} slower by {delay_ms} ms for each write",
@@ -228,14 +228,14 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         options={"delay_ms": DELAY_MS_DEFAULT},
     ),
     "old-disk": FaultKind(
-        Scope.DISK,
+        FaultScope.DISK,
         "old-disk n1",
         "Take a snapshot of nodes' disks, and put it back when the fault ends.",
         "{disks_are} rolled back to this moment when the fault ends",
         recorded_as="kill",
     ),
     "clock": FaultKind(
-        Scope.CLOCK,
+        FaultScope.CLOCK,
         "clock n1 +30",
         "Restart nodes with a clock that is ahead or behind.",
         "{clocks_are} {offset}",
@@ -245,6 +245,6 @@ KINDS: Final[Mapping[str, FaultKind]] = {
 }
 
 
-def kinds_in(*scopes: Scope) -> tuple[str, ...]:
+def kinds_in(*scopes: FaultScope) -> tuple[str, ...]:
     """The names of the kinds with these scopes."""
     return tuple(name for name, kind in KINDS.items() if kind.scope in scopes)

@@ -11,7 +11,7 @@ that. A network split is a set of ways. This module turns it into toxics on stre
 
     the way n1 -> n2: the upper arrow of the left link, the lower arrow of the right one
 
-Each fault has a `LinkEffect`. All effects give a link's wanted state, and `steps` lists the
+Each fault has a `LinkEffect`. All effects give a link's wanted state, and `steps_towards` lists the
 changes that lead there, in a safe order.
 """
 
@@ -118,7 +118,7 @@ PAST: Final = {CutKind.REFUSE: "refused", CutKind.DROP: "dropped", CutKind.STALL
 """The word for each kind of cut in legends."""
 
 
-def preferred(cuts: Sequence[str]) -> str:
+def preferred_cut(cuts: Sequence[str]) -> str:
     """One of the given kinds of cut; `drop` if possible, which is closest to a real outage."""
     return CutKind.DROP.value if CutKind.DROP in cuts else cuts[0]
 
@@ -237,7 +237,7 @@ def only(traffic: TrafficKind, directions: Iterable[Direction]) -> frozenset[Dir
     return frozenset(direction._replace(carries=traffic) for direction in directions)
 
 
-def unanswered(ways: Iterable[Direction], kind: CutKind) -> frozenset[tuple[str, str]]:
+def unanswered_pairs(ways: Iterable[Direction], kind: CutKind) -> frozenset[tuple[str, str]]:
     """The pairs (caller, callee) that get no answers while these ways are cut.
 
     A refusal closes only the link that the source dials, so the source still replies to others.
@@ -312,13 +312,15 @@ def _dialled(way: Direction, links: Collection[Link]) -> Link:
     return link if link in links else Link(way.target, way.source)
 
 
-def disturb(name: str, links: Iterable[Link], toxics: Collection[Toxic]) -> LinkEffect:
+def uniform_toxics_effect(
+    name: str, links: Iterable[Link], toxics: Collection[Toxic]
+) -> LinkEffect:
     """Put all toxics on all links. The name keeps them apart from those of other faults."""
-    return disturb_each(name, dict.fromkeys(links, toxics))
+    return toxics_effect(name, dict.fromkeys(links, toxics))
 
 
-def disturb_each(name: str, toxics: Mapping[Link, Collection[Toxic]]) -> LinkEffect:
-    """On each link its own toxics; `name`d as in `disturb`."""
+def toxics_effect(name: str, toxics: Mapping[Link, Collection[Toxic]]) -> LinkEffect:
+    """On each link its own toxics; `name`d as in `uniform_toxics_effect`."""
     return LinkEffect(
         toxics={
             link: {f"{name}.{toxic.kind}_{toxic.stream}": toxic for toxic in toxics[link]}
@@ -339,7 +341,7 @@ def state(link: Link, effects: Iterable[LinkEffect]) -> LinkState:
 # Steps: how a link gets from one state to another.
 
 
-class Enable(NamedTuple):
+class EnableProxy(NamedTuple):
     """Take connections, or close all and refuse new ones."""
 
     enabled: bool
@@ -365,12 +367,12 @@ class RemoveToxic(NamedTuple):
     name: str
 
 
-Step = Enable | AddToxic | ChangeToxic | RemoveToxic
+Step = EnableProxy | AddToxic | ChangeToxic | RemoveToxic
 
 _TEARING: Final = frozenset({ToxicKind.SLICER, ToxicKind.LIMIT_DATA})
 
 
-def steps(actual: LinkState, wanted: LinkState) -> tuple[Step, ...]:
+def steps_towards(actual: LinkState, wanted: LinkState) -> tuple[Step, ...]:
     """The next changes, in order, that bring a link closer to the wanted state.
 
     It may take another round after these, once the bytes that waited have had time to flow. The
@@ -388,7 +390,7 @@ def steps(actual: LinkState, wanted: LinkState) -> tuple[Step, ...]:
     """
     found: list[Step] = []
     if actual.enabled and not wanted.enabled:
-        found.append(Enable(False))
+        found.append(EnableProxy(False))
     # Requests are cut first, or replies to those still coming would pile up behind their own cut.
     opening = any(t.is_stall for t in actual.toxics.values())
     for stream in reversed(Stream) if opening else Stream:
@@ -396,9 +398,9 @@ def steps(actual: LinkState, wanted: LinkState) -> tuple[Step, ...]:
     gone = [actual.toxics[step.name].kind for step in found if isinstance(step, RemoveToxic)]
     is_torn = not _TEARING.isdisjoint(gone)
     if is_torn and actual.enabled and wanted.enabled:
-        found.insert(0, Enable(False))
+        found.insert(0, EnableProxy(False))
     if wanted.enabled and (is_torn or not actual.enabled):
-        found.append(Enable(True))
+        found.append(EnableProxy(True))
     return tuple(found)
 
 
@@ -431,7 +433,7 @@ def _stalled_steps(
         for name, toxic in wanted.items()
         if name not in actual and toxic.kind is ToxicKind.TIMEOUT
     ]
-    return found + [ChangeToxic(name, opened(actual[name])) for name in stalls]
+    return found + [ChangeToxic(name, opened_stall(actual[name])) for name in stalls]
 
 
 def _can_become(a: Toxic, b: Toxic | None) -> bool:
@@ -439,17 +441,17 @@ def _can_become(a: Toxic, b: Toxic | None) -> bool:
     return b is not None and a.kind is b.kind and a.stream is b.stream and not b.is_stall
 
 
-def opened(stall: Toxic) -> Toxic:
+def opened_stall(stall: Toxic) -> Toxic:
     """A stall without its delay, which can be removed safely."""
     return latency(stall.stream, 0)
 
 
-def after(actual: LinkState, done: Iterable[Step]) -> LinkState:
+def state_after(actual: LinkState, done: Iterable[Step]) -> LinkState:
     """The state of a link after these steps."""
     enabled, toxics = actual.enabled, dict(actual.toxics)
     for step in done:
         match step:
-            case Enable(flag):
+            case EnableProxy(flag):
                 enabled = flag
             case AddToxic(name, toxic) | ChangeToxic(name, toxic):
                 toxics[name] = toxic

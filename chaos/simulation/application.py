@@ -25,8 +25,8 @@ import aiohttp.connector
 from aiohttp.resolver import ThreadedResolver
 
 from chaos.simulation.connection import Endpoint, Host, Tap
-from chaos.simulation.interception import Handler, Site, intercepted
-from chaos.simulation.patched_stdlib import replaced, simulated_time_and_randomness
+from chaos.simulation.interception import Handler, InterceptedFunction, intercept_functions
+from chaos.simulation.patched_stdlib import replace_attribute, simulated_time_and_randomness
 from chaos.simulation.process import Process, process_in
 from chaos.simulation.sockets import SimulatedServer, SocketInfo
 from chaos.simulation.world import World
@@ -190,7 +190,7 @@ class Application:
 
     # -- replacements for the functions that bypass the loop -------------------------------------
 
-    def handlers(self) -> dict[Site, Handler]:
+    def handlers(self) -> dict[InterceptedFunction, Handler]:
         """What redirects sockets and resolvers to the simulation."""
 
         def bind(_: object, sock: socket.socket, address: tuple[Any, ...]) -> None:
@@ -203,15 +203,16 @@ class Application:
             **{name: self._world.loop.seal.guard(f"socket.{name}") for name in _SOCKET_IO},
         }
         return {
-            Site(socket.socket, "__init__", "socket.socket"): operator.call,
+            InterceptedFunction(socket.socket, "__init__", "socket.socket"): operator.call,
             **{
-                Site(socket.socket, name, f"socket.{name}"): one for name, one in of_sockets.items()
+                InterceptedFunction(socket.socket, name, f"socket.{name}"): one
+                for name, one in of_sockets.items()
             },
             # `NameResolver` uses threads, and aiohttp's default prefers aiodns.
-            Site(NameResolver, "resolve", "NameResolver.resolve"): (
+            InterceptedFunction(NameResolver, "resolve", "NameResolver.resolve"): (
                 lambda _, _self, *args, **options: ThreadedResolver().resolve(*args, **options)
             ),
-            Site(aiohttp.connector, "DefaultResolver", "aiohttp.DefaultResolver"): (
+            InterceptedFunction(aiohttp.connector, "DefaultResolver", "aiohttp.DefaultResolver"): (
                 lambda _, *args, **options: ThreadedResolver(*args, **options)
             ),
         }
@@ -224,7 +225,9 @@ def application(world: World) -> Iterator[Application]:
     handlers = app.handlers()
     with ExitStack() as undo:
         undo.enter_context(simulated_time_and_randomness(world))
-        undo.enter_context(intercepted(handlers, {site.key: handlers[site] for site in handlers}))
+        undo.enter_context(
+            intercept_functions(handlers, {site.key: handlers[site] for site in handlers})
+        )
         for name in _LOOP_METHODS:
-            undo.enter_context(replaced(world.loop, name, getattr(app, name)))
+            undo.enter_context(replace_attribute(world.loop, name, getattr(app, name)))
         yield app

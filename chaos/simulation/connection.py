@@ -26,14 +26,14 @@ KERNEL_BYTES_MAX = 256 * 1024
 DEFAULT_HIGH_BYTES = 64 * 1024
 
 
-class Mark:
+class PipeSignal:
     """What travels in a pipe besides bytes."""
 
 
-FINISH = Mark()
-RESET = Mark()
+FINISH = PipeSignal()
+RESET = PipeSignal()
 
-Travelling = bytes | Mark
+Travelling = bytes | PipeSignal
 
 _OF_NO_PROCESS = Context()
 
@@ -103,7 +103,7 @@ class Pipe:
             self.bytes_under_way += len(item)
         if self.link.bottleneck is None or item is RESET:
             self._travel(item)
-        elif isinstance(item, Mark):
+        elif isinstance(item, PipeSignal):
             self.link.bottleneck.send(self, 0, partial(self._travel, item))
         elif not self._broken:
             for at in range(0, len(item), PACKET_BYTES):

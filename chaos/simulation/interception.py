@@ -17,7 +17,7 @@ Handler = Callable[..., Any]
 """Called with the original function, and then the arguments of the call."""
 
 
-class Site(NamedTuple):
+class InterceptedFunction(NamedTuple):
     """An attribute of a module or class, and the key of the handler for the function in it."""
 
     owner: object
@@ -36,8 +36,11 @@ _originals: Final[WeakKeyDictionary[FunctionType, Callable[..., Any]]] = WeakKey
 
 
 @contextmanager
-def intercepted(
-    sites: Iterable[Site], handlers: Mapping[str, Handler], *, are_guards: bool = False
+def intercept_functions(
+    sites: Iterable[InterceptedFunction],
+    handlers: Mapping[str, Handler],
+    *,
+    are_guards: bool = False,
 ) -> Iterator[None]:
     """Inside the block, this thread's calls of the functions at `sites` go to `handlers`.
 
@@ -54,7 +57,7 @@ def intercepted(
         yield
 
 
-def _make_replacement(site: Site, *, is_guard: bool) -> Callable[..., Any]:
+def _make_replacement(site: InterceptedFunction, *, is_guard: bool) -> Callable[..., Any]:
     original, key = _unwrap(getattr(site.owner, site.name)), site.key
 
     def call(*args: object, **options: object) -> object:
@@ -78,7 +81,7 @@ def _unwrap(value: Any) -> Any:  # noqa: ANN401
     return _originals.get(function, value) if type(function) is FunctionType else value
 
 
-def _restore(site: Site, before: object, replacement: object) -> None:
+def _restore(site: InterceptedFunction, before: object, replacement: object) -> None:
     """Put back what was there, unless that is a patch which may have been undone meanwhile."""
     own = vars(site.owner)
     if before is None:

@@ -4,7 +4,7 @@ A simulation is worth something only if its seed decides everything. What is ask
 by mistake would work, and show up months later as a failure that does not replay. So the module
 functions that lead out are replaced while a simulation runs, for its thread only, and each call
 raises `RealIoError` with the caller's name. A product that swallows the error is found anyway:
-the seal remembers, and `Seal.check` raises at the end.
+the seal remembers, and `IoGuard.check` raises at the end.
 
 Not seen: a function that was imported by name before (`from time import monotonic`), and what C
 code asks for by itself (`datetime.now`). Lint rules and the comparison of traces cover those.
@@ -24,7 +24,7 @@ from types import FrameType
 from typing import Any
 
 from chaos.simulation import interception
-from chaos.simulation.interception import Handler, Site, intercepted
+from chaos.simulation.interception import Handler, InterceptedFunction, intercept_functions
 
 # These may ask: a log record carries a time of its own, and Hypothesis measures the collector.
 _TRUSTED = frozenset({"logging", "hypothesis"})
@@ -50,15 +50,15 @@ SHARED_GENERATOR_METHODS = tuple(name for name in random.__all__ if name.islower
 """The functions of `random`: methods of one hidden generator, which anybody may have moved."""
 
 GUARDED_SITES = (
-    *(Site(time, name, f"time.{name}") for name in _CLOCK_NAMES),
-    *(Site(random, name, f"random.{name}") for name in SHARED_GENERATOR_METHODS),
-    Site(random.Random, "seed", "random.Random.seed"),
-    Site(os, "urandom", "os.urandom"),
-    Site(random, "_urandom", "random.SystemRandom"),
-    Site(threading.Thread, "start", "threading.Thread.start"),
-    Site(socket.socket, "__init__", "socket.socket"),
-    Site(socket, "getaddrinfo", "socket.getaddrinfo"),
-    Site(subprocess.Popen, "__init__", "subprocess.Popen"),
+    *(InterceptedFunction(time, name, f"time.{name}") for name in _CLOCK_NAMES),
+    *(InterceptedFunction(random, name, f"random.{name}") for name in SHARED_GENERATOR_METHODS),
+    InterceptedFunction(random.Random, "seed", "random.Random.seed"),
+    InterceptedFunction(os, "urandom", "os.urandom"),
+    InterceptedFunction(random, "_urandom", "random.SystemRandom"),
+    InterceptedFunction(threading.Thread, "start", "threading.Thread.start"),
+    InterceptedFunction(socket.socket, "__init__", "socket.socket"),
+    InterceptedFunction(socket, "getaddrinfo", "socket.getaddrinfo"),
+    InterceptedFunction(subprocess.Popen, "__init__", "subprocess.Popen"),
 )
 
 _OWN_FILES = (__file__, interception.__file__)
@@ -79,7 +79,7 @@ class RealIoError(Exception):
         self.stack = traceback.extract_stack(frame)
 
 
-class Seal:
+class IoGuard:
     """What one simulation was refused."""
 
     def __init__(self) -> None:
@@ -108,9 +108,9 @@ class Seal:
 
 
 @contextmanager
-def sealed() -> Iterator[Seal]:
+def forbid_real_io() -> Iterator[IoGuard]:
     """Inside the block, real clocks, randomness, sockets and threads raise in this thread."""
-    seal = Seal()
+    seal = IoGuard()
 
     def seed(
         original: Callable[..., Any], rng: random.Random, a: object = None, version: int = 2
@@ -120,7 +120,7 @@ def sealed() -> Iterator[Seal]:
         return seal.guard("random.Random() without a seed")(original, rng)
 
     guards = {site.key: seal.guard(site.key) for site in GUARDED_SITES}
-    with intercepted(GUARDED_SITES, guards | {"random.Random.seed": seed}, are_guards=True):
+    with intercept_functions(GUARDED_SITES, guards | {"random.Random.seed": seed}, are_guards=True):
         yield seal
 
 

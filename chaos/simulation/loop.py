@@ -23,7 +23,7 @@ from contextvars import Context
 from itertools import count
 from typing import Any, NoReturn, TypeVar, TypeVarTuple, Unpack
 
-from chaos.simulation.io_guard import Seal, sealed
+from chaos.simulation.io_guard import IoGuard, forbid_real_io
 from chaos.simulation.process import (
     NumberedFuture,
     NumberedTask,
@@ -65,7 +65,7 @@ class VirtualLoop(ProcessLoop):
     _task_factory: object
     _check_callback: Callable[[object, str], None]
 
-    def __init__(self, seal: Seal, *, limit_s: float) -> None:
+    def __init__(self, seal: IoGuard, *, limit_s: float) -> None:
         super().__init__()
         self.errors: list[dict[str, Any]] = []
         self.held: list[Process] = []
@@ -155,7 +155,7 @@ class VirtualLoop(ProcessLoop):
                 continue
             if held:
                 process = process_in(handle._context)  # type: ignore[attr-defined]
-                if process is not None and process.frozen:
+                if process is not None and process.is_paused:
                     process.park(handle)
                     continue
             self._callbacks += 1
@@ -245,7 +245,7 @@ class VirtualLoop(ProcessLoop):
         """
         self.set_exception_handler(lambda _, __: None)
         for process in list(self.held):
-            process.thaw()
+            process.resume()
         self._limit_s = self._now_s + BURIAL_S_MAX
         self._callbacks_at_jump = self._callbacks
         while tasks := self._tasks():
@@ -282,7 +282,7 @@ def simulate(
         RealIoError: something inside reached for the real world.
         AssertionError: an exception inside that nobody retrieved.
     """
-    with _collector_off(), sealed() as seal:
+    with _collector_off(), forbid_real_io() as seal:
         loop = VirtualLoop(seal, limit_s=limit_s)
         try:
             result = loop.run_until_complete(main(loop))

@@ -18,7 +18,7 @@ from typing import Any, Final
 import time_machine
 
 from chaos.errors import SettingError
-from chaos.simulation.interception import Handler, Site, intercepted
+from chaos.simulation.interception import Handler, InterceptedFunction, intercept_functions
 from chaos.simulation.io_guard import GUARDED_SITES, SHARED_GENERATOR_METHODS
 from chaos.simulation.world import EPOCH_MS, World
 
@@ -38,8 +38,8 @@ _TEST_RUNNERS: Final = ("_pytest", "pytest", "xdist", "execnet")
 
 
 @contextmanager
-def replaced(owner: object, name: str, value: object) -> Iterator[None]:
-    """Set an attribute until the block ends. For modules and classes there is `intercepted`."""
+def replace_attribute(owner: object, name: str, value: object) -> Iterator[None]:
+    """Set an attribute until the block ends. Modules and classes need `intercept_functions`."""
     own = vars(owner)
     was_own, before = name in own, own.get(name)
     setattr(owner, name, value)
@@ -60,7 +60,7 @@ def simulated_time_and_randomness(world: World) -> Iterator[None]:
     sites = [site for site in GUARDED_SITES if site.key in handlers]
     sites += [site for site in _imported_by_name(len(sys.modules)) if site.name in vars(site.owner)]
     with ExitStack() as undo:
-        undo.enter_context(intercepted(sites, handlers))
+        undo.enter_context(intercept_functions(sites, handlers))
         undo.callback(_SHARED_GENERATOR.setstate, _SHARED_GENERATOR.getstate())
         _SHARED_GENERATOR.seed(rng.getrandbits(64))
         try:
@@ -71,7 +71,7 @@ def simulated_time_and_randomness(world: World) -> Iterator[None]:
                 " not at all."
             ) from None
         undo.enter_context(
-            replaced(wall, "time_ns", lambda: EPOCH_MS * 10**6 + int(world.true_s() * 1e9))
+            replace_attribute(wall, "time_ns", lambda: EPOCH_MS * 10**6 + int(world.true_s() * 1e9))
         )
         yield
 
@@ -102,9 +102,9 @@ def _make_handlers(world: World, rng: random.Random) -> dict[str, Handler]:
 
 
 @lru_cache(1)
-def _imported_by_name(_modules_count: int) -> list[Site]:
+def _imported_by_name(_modules_count: int) -> list[InterceptedFunction]:
     return [
-        Site(module, name, key)
+        InterceptedFunction(module, name, key)
         for module_name, module in list(sys.modules.items())
         if type(module) is type(sys) and not module_name.startswith(_TEST_RUNNERS)
         for name, value in vars(module).items()

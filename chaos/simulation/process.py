@@ -43,7 +43,7 @@ class Process:
         name: of the node.
         context: callbacks run in it belong to this process.
         alive: False once it was killed.
-        frozen: nothing of it runs now.
+        is_paused: nothing of it runs now.
     """
 
     def __init__(self, loop: ProcessLoop, name: str) -> None:
@@ -51,7 +51,7 @@ class Process:
         self.context = copy_context()
         self.context.run(_current.set, self)
         self.alive = True
-        self.frozen = False
+        self.is_paused = False
         self._loop = loop
         self._parked: list[asyncio.Handle] = []
         self._callers: dict[asyncio.Task[Any], asyncio.Future[Any]] = {}
@@ -78,15 +78,15 @@ class Process:
         task.add_done_callback(self._answer)
         return await answer
 
-    def freeze(self) -> None:
-        """Stop everything here until `thaw`."""
-        self.frozen = True
+    def pause(self) -> None:
+        """Stop everything here until `resume`."""
+        self.is_paused = True
         self._loop.held.append(self)
 
-    def thaw(self) -> None:
+    def resume(self) -> None:
         """Go on: what became due meanwhile runs now, in order."""
-        if self.frozen:
-            self.frozen = False
+        if self.is_paused:
+            self.is_paused = False
             self._loop.held.remove(self)
             self._loop.make_ready(self._parked)
             self._parked = []
@@ -94,8 +94,8 @@ class Process:
     def kill(self) -> None:
         """Stop everything here for good; who waits for an answer gets `ProcessDied`."""
         self.alive = False
-        if not self.frozen:
-            self.freeze()
+        if not self.is_paused:
+            self.pause()
         # Else the collector would close their coroutines, and their `finally` would run.
         self._dead = [task for task in asyncio.all_tasks(self._loop) if process_of(task) is self]
         for answer in self._callers.values():

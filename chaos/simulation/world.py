@@ -5,7 +5,7 @@ The nodes run the production code; only the event loop, randomness, network, dis
 replaced. Each component has its own random generator, so that a change in one component does not
 alter the random numbers of the others.
 
-    world.start("n1"), stop, crash, freeze, thaw, set_clock, add_twin    machines
+    world.start("n1"), stop, crash, pause, resume, set_clock, add_twin    machines
     world.wipe("n1"), lie, corrupt                                       their disks
     world.network.cut, heal_all, reset                                   links
     world.ask("n1", lambda api: api.objects.get(...))                    a client of that node
@@ -95,7 +95,7 @@ class Options:
     keep_all: bool = False
 
 
-def unhurried(options: Options) -> Options:
+def with_slow_heartbeats(options: Options) -> Options:
     """With fewer heartbeats and less gossip, which is most of what an idle minute costs."""
     settings = replace(options.settings, heartbeat_interval_s=2.0, gossip_interval_s=2.0)
     return replace(options, settings=settings)
@@ -173,9 +173,9 @@ class Machine:
         return self.node is not None and self.node.serving
 
     @property
-    def frozen(self) -> bool:
+    def is_paused(self) -> bool:
         """Whether its process stands still."""
-        return self.process is not None and self.process.frozen
+        return self.process is not None and self.process.is_paused
 
 
 class World:
@@ -352,9 +352,9 @@ class World:
             async with asyncio.timeout(within_s):
                 for node in self.running():
                     await self.call(node.view.me, lambda node: node.joined())
-                await until(lambda: not self.unwell(), within_s=within_s)
+                await until(lambda: not self.disagreements(), within_s=within_s)
         except TimeoutError as error:
-            raise TimeoutError("; ".join(["not all is well", *self.unwell()])) from error
+            raise TimeoutError("; ".join(["not all is well", *self.disagreements()])) from error
 
     def crash(self, name: str, *, silent: bool = False) -> None:
         """Kill the node; `silent`: its machine loses power, so that nobody is told."""
@@ -428,20 +428,20 @@ class World:
         machine.disk.corrupt(table, key, rng)
         machine.lost_s = self.loop.time()
 
-    def freeze(self, name: str) -> None:
+    def pause(self, name: str) -> None:
         """Stop the process as SIGSTOP does."""
         process = self.machines[NodeId(name)].process
         assert process is not None
         self.note_fault(name, f"{name} freezes")
-        process.freeze()
+        process.pause()
 
-    def thaw(self, name: str) -> None:
+    def resume(self, name: str) -> None:
         """Let the process go on."""
         machine = self.machines[NodeId(name)]
         assert machine.process is not None
         self.note_fault(name, f"{name} thaws")
         machine.thawed_s = self.loop.time()
-        machine.process.thaw()
+        machine.process.resume()
 
     def set_clock(self, name: str, skew_ms: int) -> None:
         """Let the clock on the wall of a machine jump."""
@@ -455,7 +455,7 @@ class World:
         for machine in self.machines.values():
             machine.changed_s = max(machine.changed_s, self.loop.time())
 
-    async def calm(self) -> None:
+    async def heal_all(self) -> None:
         """End all faults, and wait until all is well."""
         await self.end_faults()
         await self.all_well()
@@ -467,8 +467,8 @@ class World:
         for machine in self.machines.values():
             machine.skew_ms = 0
             machine.disk.full = machine.disk.exhausted = False
-            if machine.frozen:
-                self.thaw(machine.name)
+            if machine.is_paused:
+                self.resume(machine.name)
         await asyncio.sleep(SUPERVISED_S)  # what still fails for a full disk has failed by then
         await self.supervise()
         await self._start_stopped()
@@ -548,11 +548,11 @@ class World:
             if machine.node is not None:
                 yield machine.node
 
-    def thinks(self, name: str, of: str) -> str:
+    def peer_status(self, name: str, of: str) -> str:
         """What a node thinks of another: up, suspect or down."""
         return self.node(name).links.heartbeats.opinion(NodeId(of))
 
-    def unwell(self) -> list[str]:
+    def disagreements(self) -> list[str]:
         """What nodes think and know of each other that is not so."""
         running = [node.view.me for node in self.running()]
         found = [

@@ -6,7 +6,7 @@ import pytest
 
 from chaos.clusters.local.packages import EXTRA_MODULES
 from chaos.clusters.proxies.probes import PROBE_NAMES
-from chaos.experiments.runner.doctor import examine
+from chaos.experiments.runner.doctor import check_machine
 from tests.chaos.conftest import NOWHERE
 
 pytestmark = pytest.mark.chaos
@@ -16,7 +16,7 @@ async def test_where_all_is_there_everything_is_found_and_tried(
     toxiproxy_bin: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("TOXIPROXY_BIN", str(toxiproxy_bin))
-    probes = await examine(print)
+    probes = await check_machine(print)
     assert [f"{probe.name}: {probe.description}" for probe in probes if not probe.passed] == []
     names = [probe.name for probe in probes]
     assert names == ["Python", "dynamo", *EXTRA_MODULES, "ports", "Toxiproxy", *PROBE_NAMES]
@@ -34,7 +34,7 @@ async def test_a_server_that_is_none_is_named_with_what_it_said(
     monkeypatch.setenv("TOXIPROXY_URL", NOWHERE)
     monkeypatch.setenv("PATH", "")
     monkeypatch.setenv("XDG_CACHE_HOME", str(fake))  # no directory, so nothing can be installed
-    *_, last = await examine(print)
+    *_, last = await check_machine(print)
     assert (last.name, last.passed) == ("Toxiproxy", False)
     assert "I am something else" in last.description
     assert str(fake) in last.description

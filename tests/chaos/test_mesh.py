@@ -26,10 +26,10 @@ from chaos.faults.links import (
     all_links,
     bandwidth,
     cut,
-    disturb,
     latency,
     one_way,
     split,
+    uniform_toxics_effect,
 )
 from dynamo.core.ids import Address, NodeId
 from tests.cluster.harness import eventually
@@ -133,7 +133,7 @@ async def network(
 
 
 async def toxify(mesh, name, links, *toxics):
-    return await mesh.apply(name, disturb(name, links, toxics))
+    return await mesh.apply(name, uniform_toxics_effect(name, links, toxics))
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import pytest
 
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.leader import LeaderComparison, _fault
-from chaos.experiments.trial.deployments.deployment import Wiring
+from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.experiments.trial.deployments.sentinel import RedisWithSentinel
 from chaos.experiments.trial.deployments.startup import run_deployment
 from chaos.workloads.clients.redis import CommandError, RedisClient, RedisServers
@@ -22,7 +22,7 @@ async def test_a_primary_that_is_cut_off_keeps_its_clients_and_is_replaced(toxip
     )
     clock_s = asyncio.get_running_loop().time
     async with run_deployment(
-        RedisWithSentinel(plan, tmp_path, clock_s, toxiproxy, Wiring())
+        RedisWithSentinel(plan, tmp_path, clock_s, toxiproxy, ClusterOverrides())
     ) as store:
 
         async def master_of(client):

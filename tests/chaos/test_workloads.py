@@ -11,7 +11,7 @@ import pytest
 from chaos.checkers.recordings.modes import BUCKET_TYPES, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome
 from chaos.clusters.observer import Observer
-from chaos.experiments.trial.load import Load, Stream
+from chaos.experiments.trial.load import LoadGenerator, RequestStream
 from chaos.workloads.blind import BlindWrites
 from chaos.workloads.cart import ShoppingCarts
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
@@ -55,7 +55,7 @@ async def test_on_a_healthy_cluster_all_is_answered_and_no_element_is_lost(tmp_p
         for workload in workloads:
             await workload.prepare(clients)
         streams = [
-            Stream(
+            RequestStream(
                 workload=workload,
                 client=client,
                 rate_hz=8,
@@ -65,7 +65,7 @@ async def test_on_a_healthy_cluster_all_is_answered_and_no_element_is_lost(tmp_p
             for workload in workloads
             for client in clients.values()
         ]
-        load = Load(streams, history, Random(7))
+        load = LoadGenerator(streams, history, Random(7))
         async with load.running():
             await asyncio.sleep(LOAD_S)
         places = [place for workload in workloads for place in workload.object_keys()]

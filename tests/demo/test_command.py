@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from chaos.clusters.local.ports import HOST, free_ports
-from chaos.faults.kinds import KINDS, Scope
+from chaos.faults.kinds import KINDS, FaultScope
 from tests.cluster.harness import dynamo, free_base_port
 from tests.demo.processes import processes_of, until_none_is_left
 from tests.demo.proxies import with_each_proxy
@@ -57,7 +57,7 @@ async def test_it_takes_every_fault_of_the_table_or_says_why_not():
                 await typed(f"demo {words}")
                 await running.says(f"{name}: ")
                 assert "All nodes reach each other" not in await typed("demo show")
-                await typed("demo start" if kind.scope is Scope.PROCESS else "demo heal")
+                await typed("demo start" if kind.scope is FaultScope.PROCESS else "demo heal")
             else:
                 assert "not possible here" in await typed(f"demo {words}", status=1)
 

@@ -327,7 +327,7 @@ def test_the_share_of_a_node_that_was_removed_goes_to_the_others(seed: int) -> N
         names = keys(100)
         await put_all(world, names, "x")
         world.crash("n4")
-        await until(lambda: world.thinks("n1", "n4") != "up", within_s=10)
+        await until(lambda: world.peer_status("n1", "n4") != "up", within_s=10)
         await world.call("n1", lambda node: node.removal.remove(NodeId("n4"), even_if_up=True))
         await until(lambda: len(world.views()) == 1, within_s=10)
         await healed(world, names)

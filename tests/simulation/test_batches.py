@@ -166,7 +166,7 @@ def test_keys_of_other_primaries_are_forwarded_and_read():
 def test_no_key_of_a_batch_is_acknowledged_without_its_quorum(timeout_s, error):
     async def scenario(world):
         await world.start_all()
-        world.freeze("n2")
+        world.pause("n2")
         errors = await put_many(world, KEYS, W3, timeout_s=timeout_s)
         assert {(type(one), one.definite) for one in errors} == {(error, False)}
 

@@ -125,7 +125,7 @@ def test_a_node_that_is_down_stands_in_the_way_until_it_is_back_or_removed(seed:
             await world.start("n4")
             await world.all_well()
         else:
-            await until(lambda: world.thinks("n1", "n4") != "up", within_s=20)
+            await until(lambda: world.peer_status("n1", "n4") != "up", within_s=20)
             await world.call("n1", lambda node: node.removal.remove(NodeId("n4"), even_if_up=False))
         assert await activate(world, "n1")
         await watch.done()
@@ -351,7 +351,7 @@ def test_whoever_activates_first_decides_what_the_type_is(seed: int) -> None:
                     world.network.heal_all()
 
         await asyncio.gather(trouble(), *map(make, world.names))
-        await world.calm()
+        await world.heal_all()
         await watch.done()
 
     in_world(seed, FOUR, scenario)

@@ -215,7 +215,7 @@ def test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension():
         assert await redis(world, "n1", "HSET h new 0", "HLEN h") == [1, 1]
         await asyncio.sleep(2)
         assert chunks_at(world, "n1") > FIELDS
-        await world.calm()
+        await world.heal_all()
         await settled(world)
         assert await redis(world, "n1", "HLEN h") == [FIELDS + 1]
 
@@ -231,7 +231,7 @@ def test_scrubbing_frees_what_a_sibling_has_deleted(monkeypatch, slice_steps, la
         cut_off(world, ["n1"])
         await asyncio.sleep(8)
         assert await redis(world, "n1", "DEL h") == await redis(world, "n2", late) == [1]
-        await world.calm()
+        await world.heal_all()
         await settled(world)
         partition = world.node("n2").ring.partition_of(encode_key(KEY))
         await world.call("n2", lambda it: it.maintenance.scrubber.scrub(partition))

@@ -99,7 +99,7 @@ def test_a_write_wins_over_a_value_from_a_fast_clock_that_its_coordinator_has_mi
         await write(world, second, key, b"fast", sloppy_quorum=False)
         seen = await read(world, second, key)
         world.network.heal_all()
-        await until(lambda: not world.unwell(), within_s=30, every_s=0.001)
+        await until(lambda: not world.disagreements(), within_s=30, every_s=0.001)
         assert await write(world, first, key, b"slow", if_match(seen))
         assert bodies(await read(world, second, key, r=3)) == [b"slow"]
 
@@ -164,7 +164,7 @@ def test_each_side_of_a_split_has_one_winner_also_without_a_primary():
             *await winners(world, nodes[3:], KEY, ONLY_CREATES),
         ]
         assert len(won) == 2
-        await world.calm()
+        await world.heal_all()
         await until(
             lambda: all(node.stores.hints.is_empty for node in world.running()), within_s=60
         )
@@ -212,7 +212,7 @@ def test_a_write_whose_answer_is_lost_is_not_sent_to_a_second_coordinator(cut):
         with pytest.raises(RequestError) as unknown:
             await writing
         assert not unknown.value.definite
-        await world.calm()
+        await world.heal_all()
         assert bodies(await read(world, first, KEY, r=3)) == [b"once"]
 
 

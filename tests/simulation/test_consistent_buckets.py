@@ -175,7 +175,7 @@ def test_only_the_side_with_most_primaries_answers():
                 with pytest.raises(RequestError) as refusal:
                     await request
                 assert refusal.value.definite
-        await world.calm()
+        await world.heal_all()
         assert bodies(await read(world, first, KEY)) == [b"new"]
 
 
@@ -252,7 +252,7 @@ def test_a_stranded_write_cannot_replace_the_state_that_an_answer_rests_on(answe
             assert not await write(world, second, KEY, b"x", ONLY_CREATES)
         else:
             assert await write(world, second, KEY, b"repeat", if_match(old))
-        await world.calm()
+        await world.heal_all()
         expected = b"repeat" if answer == "repeat" else b"old"
         assert bodies(await read(world, first, KEY, r=3)) == [expected]
 

@@ -62,7 +62,7 @@ def test_both_sides_of_a_split_count_also_the_one_without_a_primary():
         await split(world, owners)
         for at in [outsider, owners[0], outsider, owners[1], outsider]:
             await update(world, at, KEY, *ONE, PLUS_ONE)
-        await world.calm()
+        await world.heal_all()
         await until(lambda: outsider not in holders(world, KEY), within_s=30.0)
         return await value(world)
 
@@ -78,7 +78,7 @@ def test_an_add_beside_a_delete_survives_alone(has_context):
         await split(world, ["n1"])
         await update(world, "n1", KEY, *ONE, Add(Kind.SET, (b"new",)))
         await delete(world, "n2", KEY, *TWO, context=context)
-        await world.calm()
+        await world.heal_all()
         return await value(world)
 
     assert in_world(1, THREE, scenario) == [b"new"]
@@ -92,7 +92,7 @@ def test_an_increment_at_a_replica_that_missed_the_delete_before_it_counts(bug, 
         await split(world, ["n3"])
         with without_hints():
             await update(world, "n1", KEY, *TWO, Delete())
-        await world.calm()
+        await world.heal_all()
         with bug():
             await update(world, "n3", KEY, *TWO, PLUS_ONE)
         return await value(world)
@@ -164,7 +164,7 @@ def test_an_update_that_changes_nothing_stores_no_key_but_spreads_what_it_found(
         await split(world, ["n1"])
         with without_hints():
             await update(world, "n1", KEY, *ONE, Delete())
-        await world.calm()
+        await world.heal_all()
         [result] = await update(world, "n1", KEY, *ALL, Delete())
         assert result.number == 0
         assert {value_in(decode_siblings(copy)) for copy, _ in held(world, KEY).values()} == {None}
@@ -182,7 +182,7 @@ def test_a_removal_waits_for_a_replica_that_has_seen_its_context():
         with pytest.raises(DynamoError, match="context") as refused:
             await update(world, "n2", KEY, *ONE, Remove(Kind.SET, (b"a",)), context=context)
         assert refused.value.definite
-        await world.calm()
+        await world.heal_all()
         await update(world, "n2", KEY, *ONE, Remove(Kind.SET, (b"a",)), context=context)
         await asyncio.sleep(0.1)
         return await value(world)
@@ -218,7 +218,7 @@ def test_a_counter_of_which_a_delete_left_nothing_is_neither_read_nor_listed():
         await split(world, ["n1"])
         await update(world, "n1", KEY, *ONE, PLUS_ONE)
         await delete(world, "n2", KEY, *TWO)
-        await world.calm()
+        await world.heal_all()
         await until(lambda: not unsettled(world, [KEY]), within_s=30.0)
 
         async def look(node):

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import Options, World, unhurried, until
+from chaos.simulation.world import Options, World, until, with_slow_heartbeats
 from dynamo.config import ClusterConfig
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.simulation
 
 FIVE = Options(nodes=5, cluster=ClusterConfig(stragglers_s_max=3.0))
 
-UNHURRIED = unhurried(FIVE)
+UNHURRIED = with_slow_heartbeats(FIVE)
 """For long stories in which no silence has to be noticed."""
 
 HASTY = Options(
@@ -283,14 +283,14 @@ def test_a_frozen_coordinator_with_a_write_in_hand_brings_nothing_back(seed: int
         owner, writer, late = primaries_and_others(world)[0]
         world.network.cut(writer, late, Cut.DROP)
         await put(world, writer, KEY, "old", TWO)
-        world.freeze(writer)
+        world.pause(writer)
         world.network.heal_all()
         await asyncio.sleep(NOTICED_S)
         assert await delete(world, owner, KEY, READ, ALL)
         await asyncio.sleep(100)
         assert holders(world, KEY)
         assert f"{writer} cannot be reached" in reasons(world)
-        world.thaw(writer)
+        world.resume(writer)
         await world.all_well()
         assert await values(world, owner) == set()
         await collected(world)
@@ -328,7 +328,7 @@ def test_nothing_that_was_deleted_on_a_slow_network_comes_back(seed: int) -> Non
         change_weather(world, SLOW)
         await asyncio.gather(*(live_and_die(key_of(f"k{number}")) for number in range(200)))
         change_weather(world, LatencyProfile())
-        await world.calm()
+        await world.heal_all()
         assert len(deleted) > 50
         await until(
             lambda: not any(holders(world, key) for key in deleted), within_s=2 * COLLECTED_S
@@ -365,7 +365,7 @@ async def carried_out(
         else:
             world.network.heal_all()
             await asyncio.sleep(NOTICED_S)
-    await world.calm()
+    await world.heal_all()
     return {"old", "new"} - covered
 
 

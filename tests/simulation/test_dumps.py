@@ -107,7 +107,7 @@ def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(seed):
         await until(lambda: world.node("n1").ring.placement.joint, within_s=60, every_s=0.002)
         before = {key: set(texts) for key, texts in acknowledged.items()}
         epoch, dump = world.node("n1").ring.epoch, await dumped(world, between=between)
-        await world.calm()
+        await world.heal_all()
         assert world.node("n1").ring.epoch > epoch
         return before, dump
 
@@ -140,7 +140,7 @@ def test_a_restore_that_is_repeated_outlasts_crashes_and_a_move(seed):
                 del pages[0]
             await unsteady(world, rng)
             await asyncio.sleep(rng.uniform(0, 0.05))
-        await world.calm()
+        await world.heal_all()
         assert {key: await get(world, "n2", key, R2) for key in keys} == states_in(dump)
 
     dump = dump_of(lambda world: asyncio.gather(*(put(world, "n1", k, "v", W2) for k in keys)))

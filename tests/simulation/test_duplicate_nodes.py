@@ -55,7 +55,7 @@ def test_a_second_machine_with_the_id_of_a_running_node_is_refused_and_stops(
         assert not machine.serving
         world.crash(twin)
         assert incarnation(world, "n2", of) == before
-        assert not world.unwell()
+        assert not world.disagreements()
         await until(lambda: not seen_twice(world, "n2"), within_s=15)
 
     in_world(1, Options(nodes=3), scenario)
@@ -122,11 +122,11 @@ def test_two_that_joined_both_say_so_and_do_not_fight_while_nothing_is_decided(m
 def test_a_node_whose_place_was_taken_while_it_stood_still_stops() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        world.freeze("n1")
+        world.pause("n1")
         twin = world.add_twin("n1")
         await world.start(twin)
         await until(lambda: world.machines[twin].serving, within_s=30)
-        world.thaw("n1")
+        world.resume("n1")
         await until(lambda: world.machines[NodeId("n1")].gave_up is not None, within_s=30)
         assert world.machines[twin].serving
 

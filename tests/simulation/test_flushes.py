@@ -227,7 +227,7 @@ def test_a_minority_refuses_without_effect():
         await redis(world, "n1", "SET k v")
         await isolate(world, "n3")
         assert (await redis(world, "n3", "FLUSHDB"))[0].startswith("TRYAGAIN")
-        await world.calm()
+        await world.heal_all()
         assert await redis(world, "n3", "GET k") == ["v"]
 
     run(scenario)
@@ -257,7 +257,7 @@ def test_a_loose_database_in_a_split_deletes_what_its_side_has():
         await isolate(world, "n3")
         assert await redis(world, "n1", "FLUSHALL", "GET old") == ["OK", None]
         await redis(world, "n3", "SET later 2")
-        await world.calm()
+        await world.heal_all()
         await asyncio.sleep(10)
         assert await redis(world, "n1", "MGET old later") == [[None, "2"]]
 
@@ -266,7 +266,7 @@ def test_a_loose_database_in_a_split_deletes_what_its_side_has():
 
 def test_a_frozen_node_delays_a_flush_little():
     async def scenario(world):
-        world.freeze("n3")
+        world.pause("n3")
         began_s = world.loop.time()
         assert await redis(world, "n1", "FLUSHALL") == ["OK"]
         assert world.loop.time() - began_s < 1

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.world import Options, unhurried, until
+from chaos.simulation.world import Options, until, with_slow_heartbeats
 from dynamo.core.ids import Bucket, Key, encode_key
 from tests.simulation import swarm
 from tests.simulation.support.copies import primaries
@@ -21,7 +21,7 @@ def story(told):
         await world.start_all()
         await told(world, primaries(world.node("n1"), KEY))
 
-    options = unhurried(Options(partitions=8))
+    options = with_slow_heartbeats(Options(partitions=8))
     in_world(1, options, scenario, excused=["a write could not be stored"])
 
 

@@ -144,7 +144,7 @@ def test_a_dead_machine_is_replaced_by_a_new_one_that_takes_its_replica_slots(se
 
         async def exchange():
             world.crash("n3")
-            await until(lambda: world.thinks("n1", "n3") != "up", within_s=20)
+            await until(lambda: world.peer_status("n1", "n3") != "up", within_s=20)
             await world.start("n5")
             await until(lambda: world.node("n5").serving, within_s=20)
             await changed(world, Changes(replace={"n3": "n5"}))
@@ -233,7 +233,7 @@ def test_one_node_grows_to_three_and_no_read_counts_the_empty_ones_alone():
         await filled(world, w=1)
         await stuck_join(world, 2)
         await check_all_there(world, at="n3")
-        await world.calm()
+        await world.heal_all()
         world.crash("n1")
         await check_all_there(world, at="n3")
 
@@ -251,7 +251,7 @@ def test_keys_are_listed_while_they_move():
         await filled(world)
         await asyncio.gather(*(world.start(world.add_machine()) for _ in range(4)))
         await until(lambda: world.node("n5").serving, within_s=10)
-        while world.unwell():
+        while world.disagreements():
             assert await world.call("n5", listed) == sorted(key.key for key in KEYS)
 
     in_world(1, Options(nodes=3), scenario)
@@ -270,7 +270,7 @@ def test_any_two_nodes_take_sloppy_requests_during_a_move_without_a_majority(sid
         for key in KEYS:
             await put(world, side[0], key, "w", WriteQuorum(n=3, w=2))
             assert "w" in seen_in(await get(world, side[1], key, ReadQuorum(n=3, r=2))).values
-        await world.calm()
+        await world.heal_all()
         await check_all_there(world)
 
     in_world(1, Options(nodes=3), scenario)
@@ -410,7 +410,7 @@ def test_the_only_seed_returns_with_an_empty_disk_to_its_old_replica_slots(is_cu
         await world.start("n1")
         await until(lambda: world.node("n1").serving, within_s=10)
         assert len({born_ms for born_ms, _ in world.placements}) == 1 + is_cut_off
-        await world.calm()
+        await world.heal_all()
         await check_all_there(world)
         assert all(node.ring.placement.replicas == before for node in world.running())
 
@@ -517,7 +517,7 @@ def test_a_stand_in_that_became_a_primary_replaces_what_its_hint_has():
         await put(world, stand_in, key, "old", one, conflicts=Conflicts.LATEST)
         await world.start(away[0])
         await world.start(away[1])
-        await until(lambda: world.thinks(away[0], stand_in) == "up", within_s=10)
+        await until(lambda: world.peer_status(away[0], stand_in) == "up", within_s=10)
         await changed(world, Changes(dead=[away[2]]), at=away[0])
         await until(lambda: away[2] not in world.node(stand_in).ring.nodes, within_s=30)
         await put(world, stand_in, key, "new", one, conflicts=Conflicts.LATEST)

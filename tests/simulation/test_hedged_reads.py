@@ -66,7 +66,7 @@ def test_a_replica_in_trouble_costs_no_read_more_than_twice_the_quiet_p99(fault,
         quiet_p99_s = (await latencies_s(world, at, 200, quorum))[197]
         assert asked(world, victim) > 100
         if fault == "paused":
-            world.freeze(victim)
+            world.pause(victim)
         else:
             delay(world, victim, at, 0.05)
         hedged = world.counted()["reads_hedged"]

@@ -59,7 +59,7 @@ async def cut(world, *sides):
 
 
 async def heal_and_read(world, keys):
-    await world.calm()
+    await world.heal_all()
     hints = [node.stores.hints for node in world.running()]
     await until(lambda: not any(one.hints_held for one in hints), within_s=60)
     for name in world.names:
@@ -142,7 +142,7 @@ def test_blind_overwrites_and_their_repair_count_nothing(repair):
         for node in (*others, *others):
             await put(world, node)
         newest = world.node(others[0]).stores.objects.get(encode_key(KEY))
-        await world.calm()
+        await world.heal_all()
         if repair == "read_repair":
             await read_context(world, others[0])
         objects = world.node(first).stores.objects
@@ -215,7 +215,7 @@ def test_the_first_primary_counts_versions_that_have_met_in_its_absence():
         await cut(world, [first], others)
         await asyncio.gather(*(put(world, node, asked=RequestOptions(w=2)) for node in others))
         assert counted(world) == 0
-        await world.calm()
+        await world.heal_all()
         await until(lambda: counted(world), within_s=60)
         await read_context(world)
         assert counted(world) == 1

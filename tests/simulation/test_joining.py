@@ -96,7 +96,7 @@ def test_whatever_happens_while_nodes_join_they_agree_in_the_end(seed: int) -> N
             for name in world.names:
                 group.create_task(start(name))
             group.create_task(Nemesis(world, troubles).run(8.0))
-        await world.calm()
+        await world.heal_all()
         [ring] = rings(world)
         assert {name for primaries in ring for name in primaries} == set(world.names)
         await asyncio.sleep(5)
@@ -137,7 +137,7 @@ def test_a_node_that_was_away_while_others_came_loses_no_write_when_it_returns(s
             *(put(world, late, key, "x", WriteQuorum(n=3, w=1)) for key in keys),
             return_exceptions=True,
         )
-        await world.calm()
+        await world.heal_all()
         await until(lambda: not any(hints(world, key) for key in keys), within_s=10)
         for key, outcome in zip(keys, written, strict=True):
             if isinstance(outcome, WriteResult):
@@ -177,7 +177,7 @@ def test_a_node_rises_above_whatever_is_said_of_it_and_all_believe_it() -> None:
         await world.all_well()
         assert rings(world) == before
         world.crash(N1)
-        await until(lambda: world.thinks("n2", N1) != "up", within_s=20)
+        await until(lambda: world.peer_status("n2", N1) != "up", within_s=20)
         await world.call("n2", lambda node: node.removal.remove(N1, even_if_up=False))
         await until(lambda: all(N1 not in n.ring.nodes for n in world.running()), within_s=10)
 

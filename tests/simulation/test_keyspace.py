@@ -31,7 +31,7 @@ def test_each_key_counts_once_and_a_frozen_node_delays_the_count_little():
             assert (found.keys, found.expiring, found.is_estimate) == (198, 1, False)
         await asyncio.sleep(2)
 
-        world.freeze("n3")
+        world.pause("n3")
         began_s = world.loop.time()
         found = await counted(world, "n1")
         assert world.loop.time() - began_s < 0.3

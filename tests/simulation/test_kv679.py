@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, World, unhurried, until
+from chaos.simulation.world import Options, World, until, with_slow_heartbeats
 from dynamo.config import ClusterConfig
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -21,7 +21,7 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-FIVE = unhurried(Options(nodes=5, cluster=ClusterConfig(stragglers_s_max=3.0)))
+FIVE = with_slow_heartbeats(Options(nodes=5, cluster=ClusterConfig(stragglers_s_max=3.0)))
 
 NOTICED_S = 3.0
 SETTLING_S = 22.0
@@ -83,9 +83,9 @@ def test_dataloss_fb_a_fallback_that_coordinates_and_is_wiped_between_writes_los
         world.wipe(fallback)
         await world.start(fallback)
         await until(lambda: world.machines[fallback].serving, within_s=20)
-        await until(lambda: world.thinks(fallback, other) == "up", within_s=10)
+        await until(lambda: world.peer_status(fallback, other) == "up", within_s=10)
         await put(world, fallback, KEY, "c", TWO)
-        await world.calm()
+        await world.heal_all()
         await hints_gone(world)
         assert await values(world, first[0]) == {"a", "b", "c"}
 
@@ -108,7 +108,7 @@ def test_dataloss_fb2_a_fallback_that_delivered_and_forgot_coordinates_again_and
                 written.add(text)
             if restarted:
                 world.crash(fallback)
-            await world.calm()
+            await world.heal_all()
             await hints_gone(world)
             assert await values(world, first[0]) == written
             assert holders(world, KEY) == set(first)
@@ -133,7 +133,7 @@ def test_tombstone_a_tombstone_left_on_a_dead_fallback_does_not_eat_a_newer_valu
         assert target == first[2]
         await crash(world, fallback)
         await world.start(first[2])
-        await until(lambda: world.thinks(first[0], first[2]) == "up", within_s=10)
+        await until(lambda: world.peer_status(first[0], first[2]) == "up", within_s=10)
         assert await values(world, first[0]) == set()
         await asyncio.sleep(2 * COLLECTED_S)
         assert holders(world, KEY) == set(first), "the fallback is down: nothing may be forgotten"

@@ -29,7 +29,7 @@ async def settled(world):
         lambda: (
             len(world.views()) == 1
             and all(node.serving for node in world.running())
-            and not world.unwell()
+            and not world.disagreements()
         ),
         within_s=60,
         every_s=0.5,
@@ -81,9 +81,9 @@ def test_a_frozen_node_is_suspected_by_all_although_heartbeats_take_turns():
         changes = sum(node.links.heartbeats.changes for node in world.running())
         await asyncio.sleep(4)
         assert changes == sum(node.links.heartbeats.changes for node in world.running())
-        world.freeze("n7")
-        await until(lambda: all(world.thinks(n, "n7") != "up" for n in others), within_s=5)
-        world.thaw("n7")
+        world.pause("n7")
+        await until(lambda: all(world.peer_status(n, "n7") != "up" for n in others), within_s=5)
+        world.resume("n7")
         await settled(world)
 
     in_world(1, Options(nodes=20), scenario)

@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from chaos.simulation.links import Bottleneck, Cut
-from chaos.simulation.world import Options, unhurried, until
+from chaos.simulation.world import Options, until, with_slow_heartbeats
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.moves.changes import Changes
 from dynamo.storage.engine import Table
@@ -35,7 +35,7 @@ def story(nodes):
             await told(world, *primaries(world.node("n1"), KEY))
             assert not await lasting_wrong_chunks(world)
 
-        in_world(1, unhurried(Options(nodes=nodes, partitions=2)), scenario)
+        in_world(1, with_slow_heartbeats(Options(nodes=nodes, partitions=2)), scenario)
 
     return run
 

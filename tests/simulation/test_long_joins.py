@@ -50,7 +50,7 @@ def test_every_node_shows_the_join_and_no_chunk_of_it_is_left_over(monkeypatch, 
         await until(lambda: first not in world.node(second).view.reachable, within_s=10)
         assert await say(world, first, one) > 0
         assert await say(world, second, other) > 0
-        await world.calm()
+        await world.heal_all()
         await world.call(first, lambda node: node.bucket_properties.change(DATABASES[0], {"r": 3}))
         before, names = slices(world), [f"m{number}" for number in left]
         for node in world.names:

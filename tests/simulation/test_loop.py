@@ -357,10 +357,10 @@ def test_a_frozen_process_stands_still_and_then_goes_on() -> None:
         process = Process(loop, "n1")
         process.spawn(_tick(loop, ticks))
         await asyncio.sleep(2.5)
-        process.freeze()
+        process.pause()
         await asyncio.sleep(3)
         assert ticks == [1.0, 2.0]
-        process.thaw()
+        process.resume()
         await asyncio.sleep(2)
         return list(ticks)
 

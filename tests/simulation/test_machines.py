@@ -137,7 +137,7 @@ def test_a_gateway_serves_and_holds_nothing(gateway):
         world.machines[gateway].settings = {"weight": 0}
         await world.start_all()
         world.crash("n2")
-        await until(lambda: world.thinks(gateway, "n2") != "up", within_s=10)
+        await until(lambda: world.peer_status(gateway, "n2") != "up", within_s=10)
         for key in KEYS[:8]:
             await put(world, gateway, key, "v", WRITE)
             assert seen_in(await get(world, gateway, key, READ)).values == {"v"}

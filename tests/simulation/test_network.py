@@ -453,12 +453,12 @@ def test_a_host_without_power_is_silent_until_it_is_on_again() -> None:
 
 def test_a_frozen_process_takes_connections_and_bytes_but_does_nothing_with_them() -> None:
     async def scenario(pair: Pair) -> None:
-        pair.b.freeze()
+        pair.b.pause()
         client = await pair.dial()
         client.transport.write(b"x")
         await asyncio.sleep(60)
         assert pair.served == []
-        pair.b.thaw()
+        pair.b.resume()
         await asyncio.sleep(SETTLE_S)
         assert client.data == b"x"
 
@@ -467,11 +467,11 @@ def test_a_frozen_process_takes_connections_and_bytes_but_does_nothing_with_them
 
 def test_a_connection_broken_before_it_was_accepted_is_made_and_lost() -> None:
     async def scenario(pair: Pair) -> None:
-        pair.b.freeze()
+        pair.b.pause()
         await pair.dial()
         pair.network.reset("a", "b")
         await asyncio.sleep(SETTLE_S)
-        pair.b.thaw()
+        pair.b.resume()
         await asyncio.sleep(SETTLE_S)
         assert pair.served[0].told == ["made", "ConnectionResetError"]
 

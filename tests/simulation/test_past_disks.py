@@ -86,7 +86,7 @@ def test_an_old_disk_that_returns_after_an_empty_one_is_refused_and_stays_so():
         assert await is_refused(world, "n3")
         world.crash("n3")
         world.wipe("n3")
-        await world.calm()
+        await world.heal_all()
 
     in_world(1, THREE, scenario)
 
@@ -96,14 +96,14 @@ def test_an_old_disk_whose_successor_was_never_listed_is_refilled():
         await world.start_all()
         world.crash("n2")
         old = await on_an_empty_disk(world, "n3")
-        await until(lambda: world.thinks("n1", "n3") == "up", within_s=5)
+        await until(lambda: world.peer_status("n1", "n3") == "up", within_s=5)
         await put(world, "n1", KEYS[0], "new", W2)
         go_back(world, "n3", old)
         await world.start("n3")
         await until(lambda: world.machines["n3"].serving, within_s=10)
         with pytest.raises(QuorumError):  # its answer does not count
             await get(world, "n3", KEYS[0], R2)
-        await world.calm()
+        await world.heal_all()
         await until(lambda: world.node("n3").stores.refill.is_over, within_s=30)
 
     in_world(1, THREE, scenario)
@@ -121,7 +121,7 @@ def test_a_snapshot_of_a_running_node_is_refused_by_a_peer_that_was_away_for_a_w
         await world.start("n2")
         assert await is_refused(world, "n3")
         await world.start("n1")
-        await until(lambda: world.thinks("n2", "n1") == "up", within_s=5)
+        await until(lambda: world.peer_status("n2", "n1") == "up", within_s=5)
         assert await values(world, "n2") == {"new"}
 
     in_world(1, THREE, scenario)
@@ -177,7 +177,7 @@ def test_a_removed_node_does_not_refill_an_empty_disk():
         await asyncio.sleep(3)
         world.network.heal_all()
         await until(lambda: world.node("n3").stores.refill.is_over, within_s=30)
-        await until(lambda: world.thinks("n1", "n3") == "up", within_s=5)
+        await until(lambda: world.peer_status("n1", "n3") == "up", within_s=5)
         assert not world.machines["n4"].serving
         assert not await values(world, "n1", replace(R2, r=3))
 

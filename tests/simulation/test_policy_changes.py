@@ -69,7 +69,7 @@ def test_a_value_that_was_beaten_while_its_node_was_down_stays_away(end):
         else:
             await put(world, "n2", b"brief", RequestOptions(ttl_s=1))
         await allow_mult(world, "n2", True)
-        await world.calm()
+        await world.heal_all()
         for is_allowed in (True, False, True):
             await allow_mult(world, "n2", is_allowed)
             assert await bodies(world) == []
@@ -84,7 +84,7 @@ def test_a_write_with_siblings_survives_the_delete_of_a_node_that_has_not_heard_
         await put(world, "n2", b"kept")
         await asyncio.sleep(1)
         await world.ask("n1", lambda api: api.objects.delete(KEY, None, ONE, 9))
-        await world.calm()
+        await world.heal_all()
         for is_allowed in (True, False, True):
             await allow_mult(world, "n2", is_allowed)
             assert await bodies(world) == [b"kept"]

@@ -73,7 +73,7 @@ async def paused_in_its_read(world, first, command):
     """Begin a command at `first`, and pause that node until the others take it for down."""
     task = asyncio.create_task(say(world, first, command))
     await asyncio.sleep(0.0001)
-    world.freeze(first)
+    world.pause(first)
     others = [world.node(name) for name in world.names if name != first]
     await until(lambda: all(first not in node.view.reachable for node in others), within_s=10)
     return task
@@ -108,7 +108,7 @@ def test_a_replica_that_has_missed_an_extension_removes_nothing(operation, count
             await update(first, number)
         await update(third, 4)
         world.network.heal_all()
-        await until(lambda: not world.unwell(), within_s=2.5)
+        await until(lambda: not world.disagreements(), within_s=2.5)
         everywhere = RequestOptions(r=3)
         found = await world.ask(first, lambda api: api.datatypes.read(SLIDING, everywhere, 5))
         assert count(found.content.value) == 5
@@ -154,7 +154,7 @@ def test_an_increment_that_was_paused_undoes_no_persist(level):
         paused = await paused_in_its_read(world, first, "INCR k")
         assert await say(world, second, "PERSIST k") == 1
         await asyncio.sleep(until_s - world.loop.time())
-        world.thaw(first)
+        world.resume(first)
         await paused
         assert await say(world, third, "GET k") in ("1000", "1001")
 
@@ -189,7 +189,7 @@ def test_a_fast_clock_that_nobody_contradicts_only_hides():
         await world.start("n1")
         await until(lambda: world.machines["n1"].serving, within_s=30)
         await add(b"new", ttl_s=1800, w=1, dw=1)
-        await world.calm()
+        await world.heal_all()
         everywhere = RequestOptions(r=3)
         found = await world.ask("n2", lambda api: api.datatypes.read(SLIDING, everywhere, 5))
         assert found.content.value == [b"new", b"old"]
@@ -202,9 +202,9 @@ def test_an_extension_that_arrives_late_is_not_acknowledged(level):
         await say(world, first, "SET k v PX 200")
         extending = asyncio.create_task(say(world, first, "PERSIST k"))
         await asyncio.sleep(0.0001)
-        world.freeze(first)
+        world.pause(first)
         await asyncio.sleep(1.0)
-        world.thaw(first)
+        world.resume(first)
         reply = await extending
         assert reply.startswith("ERR outcome unknown") if level == MERGING else reply == 0
 
@@ -235,7 +235,7 @@ def test_an_expired_hash_does_not_return_with_a_node_that_was_away():
             world.machines[name].disk.full = False
         assert await redis(world, others[0], "HLEN k", "EXPIRE k 1") == [2, 1]
         await asyncio.sleep(1.1)
-        await world.calm()
+        await world.heal_all()
         assert [await say(world, node, "EXISTS k") for node in world.names] == [0] * 3
 
 
@@ -256,7 +256,7 @@ def test_a_claim_that_lost_replaces_neither_the_winner_nor_its_expiry(claim, rea
             loser = await paused_in_its_read(world, first, claim.format("A"))
             assert await say(world, second, claim.format("B")) in ("OK", 1)
             expiry = await say(world, second, "PEXPIRETIME k")
-            world.thaw(first)
+            world.resume(first)
             answers.append(str(await loser).split()[0])
             await world.all_well()
             for node in (first, second, third):
@@ -268,10 +268,10 @@ def test_a_claim_that_lost_replaces_neither_the_winner_nor_its_expiry(claim, rea
 def test_of_claims_that_wait_for_longer_than_their_ttl_one_wins(level):
     @story(level=level)
     async def _(world, first, *others):
-        world.freeze(first)
+        world.pause(first)
         replies = asyncio.gather(*(say(world, node, "SET k v NX EX 1") for node in others * 5))
         await asyncio.sleep(1.1)
-        world.thaw(first)
+        world.resume(first)
         assert (await replies).count("OK") == 1
         assert await say(world, first, "PTTL k") > 900
 
@@ -441,11 +441,11 @@ def test_two_coordinators_do_not_both_pop_a_member(add, pop, level):
         await asyncio.sleep(0.1)
         world.network.cut(first, second, Cut.REFUSE)
         world.network.cut(second, first, Cut.REFUSE)
-        world.freeze(third)  # both reads end at the same moment
+        world.pause(third)  # both reads end at the same moment
         await asyncio.sleep(0.01)
         pops = asyncio.gather(*(say(world, node, pop) for node in (first, second)))
         await asyncio.sleep(0.1)
-        world.thaw(third)
+        world.resume(third)
         replies = await pops
         assert sum(reply[:1] == ["m"] for reply in replies) <= 1
         assert any("outcome unknown" in reply for reply in replies) == (level == MERGING)

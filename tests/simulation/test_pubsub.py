@@ -76,7 +76,7 @@ def test_in_a_split_each_side_goes_on_and_nothing_is_sent_late(mode):
         new = await subscribed(world, "n3", "d")
         await asyncio.sleep(4)
         assert [await publish(world, node, node) for node in ("n1", "n3")] == [1, 1]
-        await world.calm()
+        await world.heal_all()
         for channel in "cd":
             await publish(world, "n1", "healed", channel)
         assert texts(near) == ["unnoticed", "n1", "healed"]
@@ -104,11 +104,11 @@ def test_a_node_that_still_loads_the_subscriptions_loses_no_message(monkeypatch)
 
 def test_a_frozen_node_delays_one_subscription_and_catches_up():
     async def story(world):
-        world.freeze("n3")
+        world.pause("n3")
         began_s = world.loop.time()
         sockets = [await subscribed(world, "n1") for _ in range(5)]
         assert world.loop.time() - began_s < feed.CONFIRM_S_MAX + 0.1
-        await world.calm()
+        await world.heal_all()
         assert await publish(world, "n3", "m") == len(sockets)
 
     in_cluster(story)

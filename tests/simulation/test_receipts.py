@@ -205,7 +205,7 @@ def test_a_replica_that_is_silent_is_named_and_so_is_who_replaced_it() -> None:
         await world.start_all()
         key = key_of("k")
         first, others = primaries_and_others(world, key)
-        world.freeze(first[2])
+        world.pause(first[2])
         wrote, failure = await write(world, first[0], key)
         assert failure is None
         assert outcomes(wrote)[first[2]] is Outcome.NO_ANSWER
@@ -267,7 +267,7 @@ def test_a_failed_write_tells_who_has_it_all_the_same(forwards: bool) -> None:
         key = key_of("k")
         first, others = primaries_and_others(world, key)
         for name in first[1:]:
-            world.freeze(name)
+            world.pause(name)
         at = others[0] if forwards else first[0]
         wrote, failure = await write(world, at, key, WriteQuorum(n=3, w=3, pw=3))
         assert isinstance(failure, QuorumError)
@@ -287,7 +287,7 @@ def test_a_write_whose_time_runs_out_tells_how_far_it_came() -> None:
         key = key_of("k")
         first, _ = primaries_and_others(world, key)
         for name in first[1:]:
-            world.freeze(name)
+            world.pause(name)
         wrote, failure = await write(world, first[0], key, timeout_s=0.5)
         assert isinstance(failure, DeadlineExceeded)
         assert failure.acks == wrote.acks == 1
@@ -305,7 +305,7 @@ def test_a_receipt_does_not_put_a_forwarded_write_in_doubt() -> None:
         await world.start_all()
         key = key_of("k")
         first, others = primaries_and_others(world, key)
-        world.freeze(first[2])
+        world.pause(first[2])
         wrote, failure = await write(world, others[0], key, timeout_s=1.0)
         assert failure is None
         assert wrote.acks == 2
@@ -333,7 +333,7 @@ def test_waiting_for_a_receipt_is_not_taken_for_a_slow_write() -> None:
         await world.start_all()
         key = key_of("k")
         first, others = primaries_and_others(world, key)
-        world.freeze(first[2])
+        world.pause(first[2])
         await write(world, others[0], key)
         assert world.node(others[0]).stats.put_latency.recent()["100"] < 1_000_000
 
@@ -373,7 +373,7 @@ def test_a_delete_is_left_to_a_primary_that_reaches_more() -> None:
         await put(world, first[0], key, "x", WriteQuorum(n=3, w=3))
         world.network.cut(others[0], first[2], Cut.DROP)
         await asyncio.sleep(NOTICED_S)
-        assert world.thinks(others[0], first[2]) != "up"
+        assert world.peer_status(others[0], first[2]) != "up"
 
         def request(node: Node, trace: Trace) -> Awaitable[object]:
             strict = WriteQuorum(n=3, w=2, pw=3)

@@ -61,9 +61,9 @@ def test_a_refused_write_is_not_sent_again_when_it_may_have_been_forgotten():
         advance(world.node("n2"))
         writing = asyncio.create_task(put(world, "n1", KEY, "x", W3, timeout_s=600))
         await asyncio.sleep(0.02)
-        world.freeze("n1")
+        world.pause("n1")
         await asyncio.sleep(world.cluster.stragglers_s_max + 1)
-        world.thaw("n1")
+        world.resume("n1")
         with pytest.raises(DeadlineExceeded) as failed:
             await writing
         assert not failed.value.definite
@@ -78,8 +78,8 @@ def test_observers_learn_for_whom_slow_and_failed_requests_waited():
         world.node("n1").coordinator.on_notable.append(told.append)
         await put(world, "n1", KEY, "x", W3)
         await get(world, "n1", KEY, R3)
-        world.freeze("n3")
-        world.loop.call_later(0.2, world.thaw, "n3")
+        world.pause("n3")
+        world.loop.call_later(0.2, world.resume, "n3")
         with pytest.raises(DeadlineExceeded) as error:
             await get(world, "n1", KEY, R3, timeout_s=0.03)
         await put(world, "n1", KEY, "y", W3)
@@ -126,14 +126,14 @@ def test_the_sample_has_all_keys_of_a_client_that_goes_round():
 def test_a_flood_of_refused_deletes_is_told_within_the_quota():
     async def scenario(world):
         await world.start_all()
-        world.freeze("n3")
+        world.pause("n3")
         await asyncio.sleep(30)
         told, coordinator = [], world.node("n1").coordinator
         coordinator.on_notable.append(told.append)
         for _ in range(3 * NOTABLE_PER_S_MAX):
             with pytest.raises(QuorumError):
                 await coordinator.delete(KEY, None, R1, W3, Conflicts.SIBLINGS, timeout_s=1)
-        world.thaw("n3")
+        world.resume("n3")
         assert len(told) == NOTABLE_PER_S_MAX
 
     in_world(1, CALM, scenario)

@@ -27,7 +27,7 @@ FOUR = Options(nodes=4)
 async def remove_down(world: World, name: str, at: str = "n1") -> None:
     """Kill a node, wait until the asked one knows, and remove it."""
     world.crash(name)
-    await until(lambda: world.thinks(at, name) != "up", within_s=20)
+    await until(lambda: world.peer_status(at, name) != "up", within_s=20)
     await world.call(at, lambda node: node.removal.remove(NodeId(name), even_if_up=False))
 
 

@@ -34,14 +34,14 @@ def test_a_frozen_node_is_slow_then_away_then_back():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "a", ALL)
-        world.freeze("n3")
+        world.pause("n3")
         began_s = world.loop.time()
         assert (await verdict(world)).troubles == {"n3": "slow"}
         assert world.loop.time() - began_s < 1.2
         await asyncio.sleep(3)
         away = await verdict(world)
         assert (away.tone, away.away, away.live) == ("warn", ["n3"], [0, 0, 32, 0])
-        world.thaw("n3")
+        world.resume("n3")
         await world.all_well()
         assert (await verdict(world)).tone == "ok"
         history = await world.call("n1", lambda node: node.reports.history())
@@ -143,7 +143,7 @@ def test_a_node_that_others_reach_is_not_called_away():
     async def scenario(world):
         await world.start_all()
         world.network.cut("n1", "n3", next(iter(Cut)))
-        await until(lambda: world.thinks("n1", "n3") == "down", within_s=60, every_s=1)
+        await until(lambda: world.peer_status("n1", "n3") == "down", within_s=60, every_s=1)
         cut = await verdict(world)
         assert (cut.tone, cut.away, cut.removable) == ("warn", [], None)
 
@@ -250,7 +250,7 @@ def test_a_raised_n_val_adds_no_live_replica_before_the_placement_follows(bucket
         await resize(world, bucket, 1)
         await world.all_well()
         world.crash("n4")
-        await until(lambda: world.thinks("n1", "n4") == "down", within_s=60, every_s=1)
+        await until(lambda: world.peer_status("n1", "n4") == "down", within_s=60, every_s=1)
         before = await world.call("n1", lambda node: node.reports.partitions())
         for name in ("n2", "n3"):
             world.machines[name].disk.exhausted = True  # they cannot vote

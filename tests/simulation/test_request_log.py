@@ -65,8 +65,8 @@ def test_primaries_and_stand_ins_log_the_id_of_a_forwarded_write_with_its_versio
 def test_a_slow_request_is_logged_with_its_own_id_and_its_receipt(lines):
     async def scenario(world):
         await world.start_all()
-        world.freeze("n3")
-        world.loop.call_later(0.2, world.thaw, "n3")
+        world.pause("n3")
+        world.loop.call_later(0.2, world.resume, "n3")
         await asyncio.gather(put_with_id(world, "n1", "r-1", ALL), put(world, "n1", KEY, "v", ALL))
 
     in_world(1, Options(), scenario)

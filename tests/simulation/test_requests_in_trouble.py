@@ -69,7 +69,7 @@ def test_a_write_in_a_minority_is_refused_by_a_strict_quorum_and_stored_nowhere(
         assert caught.value.definite
         assert holders(world, key) == set()
         await put(world, primaries[1], key, "y", STRICT)
-        await world.calm()
+        await world.heal_all()
         assert await values(world, alone, key) == {"y"}
 
     in_world(1, FIVE, scenario)
@@ -87,7 +87,7 @@ def test_a_write_that_was_sent_before_the_cut_was_noticed_fails_indefinitely() -
             await put(world, alone, key, "x", STRICT)
         assert (caught.value.needed, caught.value.got) == (2, 1)
         assert not caught.value.definite
-        await world.calm()
+        await world.heal_all()
         assert await values(world, primaries[1], key, ReadQuorum(n=3, r=3)) == {"x"}
 
     in_world(1, FIVE, scenario)
@@ -153,7 +153,7 @@ def test_a_write_without_any_primary_is_kept_by_stand_ins_and_handed_off() -> No
         with pytest.raises(QuorumError) as caught:
             await put(world, others[0], key, "strict", STRICT)
         assert caught.value.definite
-        await world.calm()
+        await world.heal_all()
         await until(lambda: not hints(world, key), within_s=10)
         # Two stand-ins kept two copies; a read makes the third.
         every = ReadQuorum(n=3, r=3)

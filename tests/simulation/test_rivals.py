@@ -83,7 +83,7 @@ def test_two_sides_that_each_removed_a_dead_node_unite():
         split(world, ["n1", "n2"], ["n3", "n4"])
         await remove(world, "n1", ["n5"])
         await remove(world, "n3", ["n6"])
-        await world.calm()
+        await world.heal_all()
         assert serving(world) == ["n1", "n2", "n3", "n4"]
 
     in_world(1, Options(nodes=6, partitions=8), scenario)

@@ -102,8 +102,8 @@ def test_a_replica_that_lost_its_record_does_not_vote_for_nothing() -> None:
         await world.start(away)
         await world.all_well()
         world.corrupt(rotten, Table.OBJECTS, storage_key_in(world, key), world.rng("rot"))
-        world.freeze(slow)
-        world.loop.call_later(0.5, world.thaw, slow)
+        world.pause(slow)
+        world.loop.call_later(0.5, world.resume, slow)
         state = await get(world, rotten, key, ReadQuorum(n=3, r=2, sloppy=False))
         assert seen_in(state).values == {"acked"}
 
@@ -124,7 +124,7 @@ def test_a_record_that_an_older_copy_has_replaced_counts_only_after_all_primarie
         await until(lambda: world.node("n2").stores.objects.get(encode_key(key)), within_s=60)
         world.crash("n2")
         await world.start("n2")
-        await until(lambda: world.thinks("n2", "n3") == "up", within_s=10)
+        await until(lambda: world.peer_status("n2", "n3") == "up", within_s=10)
         await get(world, "n2", KEYS[1], strict)
         with pytest.raises(QuorumError):
             await get(world, "n2", key, strict)

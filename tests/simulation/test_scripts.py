@@ -22,7 +22,7 @@ async def race(world, nodes, before, loser, *winners):
         paused = await paused_in_its_read(world, first, loser)
         for winner in winners:
             assert await say(world, second, winner) in (1, "OK")
-        world.thaw(first)
+        world.resume(first)
         reply = await paused
         await world.all_well()
         if reply != 0 and not str(reply).startswith("TRYAGAIN"):

@@ -5,13 +5,13 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, unhurried
+from chaos.simulation.world import Options, with_slow_heartbeats
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import ANY, DEGRADED, HEALTHY, SETTLED_S
 
 pytestmark = pytest.mark.simulation
 
-OPTIONS = unhurried(Options(partitions=8))
+OPTIONS = with_slow_heartbeats(Options(partitions=8))
 
 
 def test_an_answer_is_promised_in_a_steady_state_that_the_quorum_can_bear():
@@ -29,7 +29,7 @@ def test_an_answer_is_promised_in_a_steady_state_that_the_quorum_can_bear():
         assert await states() == [None, None, DEGRADED]
         world.crash("n3")
         assert await states() == [None, DEGRADED, DEGRADED]
-        world.freeze("n2")
+        world.pause("n2")
         assert await states() == [None, None, DEGRADED]
 
     in_world(0, OPTIONS, scenario)

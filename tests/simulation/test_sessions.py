@@ -73,7 +73,7 @@ def test_a_write_that_only_a_stand_in_has_is_found_or_the_read_fails_soon():
         with pytest.raises(DeadlineExceeded, match=stand_in):
             await shown(world, first, token)
         assert world.loop.time() - began_s < 2.1
-        await world.calm()
+        await world.heal_all()
         assert holders(world, KEY) == {stand_in}
         assert await shown(world, first, token) == [b"mine"]
 
@@ -86,7 +86,7 @@ def test_a_later_write_of_a_session_wins_over_its_earlier_one_from_a_faster_cloc
         world.set_clock("n1", 30_000)
         await cut_off(world, "n1")
         token = await put(world, "n2", b"second", await put(world, "n1", b"first"))
-        await world.calm()
+        await world.heal_all()
         assert await shown(world, "n1", token) == [b"second"]
 
     in_world(1, UNREPAIRED, scenario)
@@ -105,7 +105,7 @@ def test_a_removal_with_a_token_finds_the_member_that_its_session_added_elsewher
         await world.start_all()
         await cut_off(world, "n1")
         token = await change(world, "n1", Add(Kind.SET, (b"apple",)), "new")
-        await world.calm()
+        await world.heal_all()
         await asyncio.sleep(5)
         assert holders(world, SET) == {"n1"}
         await change(world, "n2", Remove(Kind.SET, (b"apple",)), token)

@@ -239,11 +239,11 @@ def test_an_extension_that_a_slow_majority_has_keeps_the_key(is_frozen):
         await asyncio.sleep(15)
         world.machines["n1"].disk.full = True
         if is_frozen:
-            world.freeze("n2")
-            world.freeze("n3")
+            world.pause("n2")
+            world.pause("n3")
             await asyncio.sleep(1.6)
-            world.thaw("n2")
-            world.thaw("n3")
+            world.resume("n2")
+            world.resume("n3")
         else:
             for name in ("n2", "n3"):
                 world.network.link(name, "n1").base_s = 0.6
@@ -283,7 +283,7 @@ def test_an_extension_that_was_acknowledged_out_of_reach_keeps_the_key(bucket_ty
         assert await touch(world, "n3", key(bucket_type), ttl_s=1000)
         fill(world, *short)
         await asyncio.sleep(15)
-        await world.calm()
+        await world.heal_all()
         assert await shown(world, "n3", key(bucket_type), r=3) == [BODY]
 
 
@@ -299,7 +299,7 @@ def test_an_extension_at_one_primary_and_a_stand_in_keeps_the_key(nodes, is_stan
         assert await touch(world, absent, key("plain"), ttl_s=1000)
         fill(world, *short)
         await asyncio.sleep(15)
-        await world.calm()
+        await world.heal_all()
         assert await shown(world, absent, key("plain"), r=3) == [BODY]
 
 

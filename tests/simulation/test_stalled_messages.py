@@ -92,10 +92,10 @@ def test_a_write_that_reached_a_process_standing_still_is_not_applied_when_it_go
     async def scenario(world: World) -> None:
         await world.start_all()
         sender, target, *_ = primaries(next(world.running()), KEY)
-        world.freeze(target)
+        world.pause(target)
         send_put(world, sender, target)
         await asyncio.sleep(TIMEOUT_S * 2)
-        world.thaw(target)
+        world.resume(target)
         await asyncio.sleep(30)
         assert holders(world, KEY) == set()
 

@@ -123,7 +123,7 @@ def test_a_join_that_nobody_can_store_a_vote_for_names_the_disk():
         await world.start(world.add_machine())
         await asyncio.sleep(5)
         assert "no room" in (await waits(world))["n1"]
-        await world.calm()
+        await world.heal_all()
         assert await waits(world) == {}
 
     in_world(1, THREE, scenario)

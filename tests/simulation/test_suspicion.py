@@ -17,7 +17,9 @@ NOTICED_S = 3.0
 
 def everybody_thinks(world: World, of: str, opinion: str) -> Callable[[], bool]:
     return lambda: all(
-        world.thinks(node.view.me, of) == opinion for node in world.running() if node.view.me != of
+        world.peer_status(node.view.me, of) == opinion
+        for node in world.running()
+        if node.view.me != of
     )
 
 
@@ -43,13 +45,14 @@ def test_a_paused_node_is_suspected_and_used_again_after_it_resumes(seed: int) -
     async def scenario(world: World) -> None:
         await world.start_all()
         await asyncio.sleep(5)
-        world.freeze("n3")
+        world.pause("n3")
         await until(everybody_thinks(world, "n3", "suspect"), within_s=NOTICED_S)
         await asyncio.sleep(20)
-        world.thaw("n3")
+        world.resume("n3")
         await until(everybody_thinks(world, "n3", "up"), within_s=NOTICED_S)
         await until(
-            lambda: all(world.thinks("n3", of) == "up" for of in world.names), within_s=NOTICED_S
+            lambda: all(world.peer_status("n3", of) == "up" for of in world.names),
+            within_s=NOTICED_S,
         )
 
     in_world(seed, FIVE, scenario)
@@ -75,9 +78,9 @@ def test_a_node_that_paused_a_little_before_is_suspected_no_later() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await asyncio.sleep(3)
-        world.freeze("n3")
+        world.pause("n3")
         await asyncio.sleep(1.6)  # too short for a suspicion, far too long for a heartbeat
-        world.thaw("n3")
+        world.resume("n3")
         await asyncio.sleep(3)
         world.crash("n3", silent=True)
         await until(everybody_thinks(world, "n3", "suspect"), within_s=NOTICED_S)
@@ -90,9 +93,9 @@ def test_a_node_that_stood_still_itself_suspects_others_no_later() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         for _ in range(5):
-            world.freeze("n1")
+            world.pause("n1")
             await asyncio.sleep(8)
-            world.thaw("n1")
+            world.resume("n1")
             await asyncio.sleep(5)
         world.crash("n3", silent=True)
         await until(everybody_thinks(world, "n3", "suspect"), within_s=NOTICED_S)
@@ -104,11 +107,11 @@ def test_a_pause_of_two_seconds_is_not_taken_for_the_end() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await asyncio.sleep(5)
-        world.freeze("n3")
+        world.pause("n3")
         for _ in range(200):
             await asyncio.sleep(0.01)
-            assert all(world.thinks(name, "n3") != "down" for name in world.names)
-        world.thaw("n3")
+            assert all(world.peer_status(name, "n3") != "down" for name in world.names)
+        world.resume("n3")
         await until(everybody_thinks(world, "n3", "up"), within_s=NOTICED_S)
 
     in_world(1, FIVE, scenario)
@@ -122,11 +125,11 @@ def test_a_link_cut_one_way_is_noticed_by_its_two_ends_and_by_nobody_else(mode: 
         await asyncio.sleep(5)
         world.network.cut("n1", "n2", mode)
         await until(
-            lambda: world.thinks("n1", "n2") == world.thinks("n2", "n1") == "suspect",
+            lambda: world.peer_status("n1", "n2") == world.peer_status("n2", "n1") == "suspect",
             within_s=NOTICED_S,
         )
         await asyncio.sleep(20)
-        assert len(world.unwell()) == 2
+        assert len(world.disagreements()) == 2
         world.network.heal("n1", "n2")
         for of in ("n1", "n2"):
             await until(everybody_thinks(world, of, "up"), within_s=NOTICED_S)

@@ -28,7 +28,7 @@ async def in_a_split(world):
         for step in clients.steps:
             await asyncio.gather(*(clients.take(step, node, name) for name in 2 * NAMES))
             await until(lambda: world.node("n1").view.reachable == {"n1"}, within_s=30)
-    await world.calm()
+    await world.heal_all()
     await until(lambda: not world.unsettled(), within_s=120, every_s=1)
     await clients.judge()
     assert clients.counts["keys missed by stand-ins"]

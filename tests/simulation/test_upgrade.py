@@ -127,7 +127,7 @@ def test_with_a_node_old_or_down_it_changes_nothing_and_names_the_node(trouble):
     async def scenario(world):
         await at_level_1(world, old=["n3"] if trouble == "old" else [])
         if trouble != "old":
-            (world.crash if trouble == "dead" else world.freeze)("n3")
+            (world.crash if trouble == "dead" else world.pause)("n3")
         with pytest.raises(LevelTooLow, match="n3 runs" if trouble == "old" else "n3 is down"):
             await upgrade(world)
         assert (levels(world), locks(world)) == ({1}, [1, 1, 1])

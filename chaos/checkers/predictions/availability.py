@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Placement, Trial
 from chaos.checkers.support.objects import Place
-from chaos.faults.links import CutKind, Direction, unanswered
+from chaos.faults.links import CutKind, Direction, unanswered_pairs
 
 Reaches = Callable[[str, str], bool]
 """Coordinator, node: whether a request of the one comes to the other, and its reply back.
@@ -121,7 +121,7 @@ def reach_in_trial(trial: Trial) -> Reaches:
             down |= {*fault.targets}
         elif fault.kind == "cut":
             kind = CutKind(trial.head.cut or CutKind.DROP)
-            cut |= unanswered(map(Direction.parse, fault.targets), kind)
+            cut |= unanswered_pairs(map(Direction.parse, fault.targets), kind)
     connected, alive = reach_except(cut), reach_without_nodes(down)
     return lambda coordinator, node: connected(coordinator, node) and alive(coordinator, node)
 

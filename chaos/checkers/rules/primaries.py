@@ -9,7 +9,7 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Operation, Outcome, RecordedFault, Trial
-from chaos.faults.links import CutKind, Direction, unanswered
+from chaos.faults.links import CutKind, Direction, unanswered_pairs
 
 RULE: Final = Rule("only primaries count towards PR and PW", "request")
 
@@ -51,7 +51,7 @@ def _reachable(trial: Trial, request: Operation) -> set[str]:
     ways = [*map(Direction.parse, _targets(faults, "cut"))]
     # It is not known here whether the cut drops bytes or refuses connections, so take the pairs of
     # nodes that are separated in both cases.
-    apart = unanswered(ways, CutKind.DROP) & unanswered(ways, CutKind.REFUSE)
+    apart = unanswered_pairs(ways, CutKind.DROP) & unanswered_pairs(ways, CutKind.REFUSE)
     running = set(trial.head.nodes).difference(_targets(faults, "kill", "pause"))
     found = {request.node}
     while more := {b for a in found for b in running - found if (a, b) not in apart}:

@@ -20,7 +20,16 @@ from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, task_group
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.clusters.proxies.toxiproxy.traffic import ByteCounter, open_connections
 from chaos.errors import MeshError, SettingError
-from chaos.faults.links import Link, LinkEffect, LinkState, Step, after, all_links, state, steps
+from chaos.faults.links import (
+    Link,
+    LinkEffect,
+    LinkState,
+    Step,
+    all_links,
+    state,
+    state_after,
+    steps_towards,
+)
 from dynamo.core.ids import Address, NodeId, is_node_id
 
 _FLUSH_S: Final = 0.1
@@ -38,7 +47,7 @@ class NodePorts(NamedTuple):
     http_port: int
 
 
-class Route(NamedTuple):
+class LinkRoute(NamedTuple):
     """A link that leads to another `port` of its target, or is dialled at a given address."""
 
     port: int
@@ -64,7 +73,7 @@ class Mesh:
         *,
         clock_s: Callable[[], float],
         bypassed: Collection[Link] = (),
-        routes: Mapping[Link, Route] | None = None,
+        routes: Mapping[Link, LinkRoute] | None = None,
         avoid: Collection[int] = (),
     ) -> None:
         """Describe the proxies, without starting them.
@@ -122,7 +131,7 @@ class Mesh:
 
     def _spec(self, link: Link, port: int) -> ProxySpec:
         node = self._ports[NodeId(link.target)]
-        usual = Route(node.http_port if link in self.client_links else node.rpc_port)
+        usual = LinkRoute(node.http_port if link in self.client_links else node.rpc_port)
         upstream, listen = self._routes.get(link, usual)
         name = f"{self._prefix}.{link.source}~{link.target}"
         return ProxySpec(name, listen or Address(HOST, port), Address(HOST, upstream))
@@ -175,7 +184,9 @@ class Mesh:
                 group.create_task(self._apply_steps(link, its_steps))
         edge = TimeBounds(from_s=from_s, until_s=self._clock_s())
         seen = await self._read()
-        wrong = [link for link in seen if seen[link] != after(actual[link], plan.get(link, ()))]
+        wrong = [
+            link for link in seen if seen[link] != state_after(actual[link], plan.get(link, ()))
+        ]
         if wrong:
             raise MeshError(f"the server took changes and has others: {_listed(wrong)}")
         return edge, seen
@@ -222,7 +233,7 @@ class Mesh:
 def _plan(
     actual: Mapping[Link, LinkState], wanted: Mapping[Link, LinkState]
 ) -> dict[Link, tuple[Step, ...]]:
-    found = ((link, steps(actual[link], wanted[link])) for link in sorted(wanted))
+    found = ((link, steps_towards(actual[link], wanted[link])) for link in sorted(wanted))
     return {link: its_steps for link, its_steps in found if its_steps}
 
 

@@ -179,7 +179,7 @@ def _cut(kind: CutKind, *directions: Direction) -> LinkEffect:
 
 
 def _toxics(*toxics: Toxic) -> LinkEffect:
-    return links.disturb("probe", [_LINK], toxics)
+    return links.uniform_toxics_effect("probe", [_LINK], toxics)
 
 
 PRIMITIVES: Final = (

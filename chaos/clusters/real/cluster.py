@@ -14,7 +14,7 @@ from chaos.clusters.real import disks, logs
 from chaos.clusters.real.power_cut import roll_back
 from chaos.errors import ClusterError, NodeLost
 from chaos.faults.fault import Fault
-from chaos.faults.kinds import Scope
+from chaos.faults.kinds import FaultScope
 from chaos.faults.links import LinkEffect
 from dynamo.errors import StartupError
 from dynamo.local.node_process import NodeProcess
@@ -55,7 +55,7 @@ class RealCluster(Cluster):
         return self._processes()[node].state
 
     def describe_exit(self, node: str) -> str:
-        return logs.exit_of(self._processes()[node])
+        return logs.describe_exit(self._processes()[node])
 
     def why_impossible(self, fault: Fault) -> str:
         if fault.kind == "lose-replies" and not self.clients:
@@ -82,7 +82,7 @@ class RealCluster(Cluster):
             if process.state is ProcessState.STARTING:
                 await process.ready()
         except StartupError as error:
-            why = logs.exit_of(process) if process.state is ProcessState.DIED else error
+            why = logs.describe_exit(process) if process.state is ProcessState.DIED else error
             raise NodeLost(f"a node did not come back: {why}") from error
 
     async def _kill(self, node: str, *, loses_power: bool) -> None:
@@ -102,7 +102,7 @@ class RealCluster(Cluster):
         self._node(node).reconfigure(lambda config: replace(config, clock_offset_s=float(offset_s)))
 
     def _set_disk(self, node: str, faults: NodeFaults) -> None:
-        if any(fault.scope is Scope.DISK for fault in faults.values()):
+        if any(fault.scope is FaultScope.DISK for fault in faults.values()):
             self._with_disk_faults.add(node)
         if node in self._with_disk_faults:
             delay_ms = faults["slow-disk"].delay_ms if "slow-disk" in faults else 0

@@ -68,7 +68,7 @@ def _snapshot(process: NodeProcess) -> Path:
     return data_dir(process).with_name("snapshot")
 
 
-async def store_written(process: NodeProcess, within_s: float) -> bool:
+async def wait_for_store_write(process: NodeProcess, within_s: float) -> bool:
     """Wait until the node writes to the file of its store; False if it did not in time."""
     store = data_dir(process) / "engine" / "data.mdb"
     before_ns = store.stat().st_mtime_ns

@@ -87,7 +87,7 @@ class _ForkedNode(NodeProcess):
 
 
 @asynccontextmanager
-async def forked_nodes(data_dir: Path) -> AsyncIterator[Callable[..., NodeProcess]]:
+async def run_fork_server(data_dir: Path) -> AsyncIterator[Callable[..., NodeProcess]]:
     """Start a fork server, and yield a node factory for the `node_type` of a `LocalCluster`.
 
     The forked nodes are killed when the block exits.

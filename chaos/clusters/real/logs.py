@@ -21,7 +21,7 @@ def error_lines(log: Path, expected: Collection[str]) -> Iterator[str]:
                 yield line.rstrip()[:_LINE_MAX]
 
 
-def exit_of(node: ServerProcess) -> str:
+def describe_exit(node: ServerProcess) -> str:
     """Says that a node died. Quotes the end of its log only if that may be the cause."""
     said = f"{node.name} exited by itself with status {node.exit_status}"
     line = node.last_words()

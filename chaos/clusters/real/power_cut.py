@@ -44,7 +44,9 @@ _COPY: Final = re.compile(r"\d+-\d+")  # device and inode number of the file
 _UNFINISHED: Final = re.compile(r"\d+-\d+\.new")  # a copy that the process was killed in
 
 
-def watched(command: Sequence[str], data_dir: Path, copies: Path) -> tuple[str, ...]:
+def command_with_sync_tracking(
+    command: Sequence[str], data_dir: Path, copies: Path
+) -> tuple[str, ...]:
     """The command that runs another one so that `roll_back` can undo what it did not sync.
 
     Args:
@@ -55,7 +57,7 @@ def watched(command: Sequence[str], data_dir: Path, copies: Path) -> tuple[str, 
     Raises:
         PowerError: this machine cannot do it.
     """
-    preloaded = library(cache_directory())
+    preloaded = build_library(cache_directory())
     copies.mkdir(parents=True, exist_ok=True)
     return (
         "env",
@@ -66,7 +68,7 @@ def watched(command: Sequence[str], data_dir: Path, copies: Path) -> tuple[str, 
     )
 
 
-def library(directory: Path) -> Path:
+def build_library(directory: Path) -> Path:
     """The library that is preloaded; built in `directory` if it is not there.
 
     Raises:

@@ -12,11 +12,11 @@ from typing import Final, NamedTuple
 from chaos.clusters.local.ports import HOST
 from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.choice import run_proxy_server
-from chaos.clusters.proxies.mesh import Mesh, NodePorts, Route
+from chaos.clusters.proxies.mesh import LinkRoute, Mesh, NodePorts
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.clusters.real.cluster import RealCluster
 from chaos.clusters.real.disks import NODE_COMMAND
-from chaos.clusters.real.forked import forked_nodes
+from chaos.clusters.real.forked import run_fork_server
 from chaos.errors import SettingError
 from chaos.faults.links import Link
 from dynamo.config import ClusterConfig, NodeConfig
@@ -98,7 +98,7 @@ async def start_proxied_cluster(
     ports = [NodePorts(name, port + RPC_PORT_OFFSET, port) for name, port in http_ports.items()]
     redis_ports = [port + REDIS_PORT_OFFSET for port in http_ports.values()]
     routes = {
-        Link("redis", name): Route(port) for name, port in zip(names, redis_ports, strict=True)
+        Link("redis", name): LinkRoute(port) for name, port in zip(names, redis_ports, strict=True)
     }
     clients = CLIENTS if for_tests else ()
 
@@ -107,7 +107,7 @@ async def start_proxied_cluster(
 
     async with AsyncExitStack() as stack:
         forked = (
-            await stack.enter_async_context(forked_nodes(directory.path)) if for_tests else None
+            await stack.enter_async_context(run_fork_server(directory.path)) if for_tests else None
         )
         api = await stack.enter_async_context(run_proxy_server(directory.path, say))
         mesh = await stack.enter_async_context(

@@ -7,7 +7,7 @@ from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Action, Trial
 from chaos.experiments.experiment import Experiment, all_trials
 from chaos.experiments.measurements.availability import latency_quantile_ms
-from chaos.experiments.trial.plan import TrialPlan, in_each
+from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.report.times import percent_answered
 from chaos.workloads.bulk import ManyWrites
 from chaos.workloads.claims import NameClaims
@@ -69,12 +69,12 @@ class Baseline(Experiment):
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         load = (
-            *in_each([SLOPPY], Registers, 100, keys=50),
-            *in_each([SLOPPY], SetAdd, 10, keys=5),
-            *in_each([SLOPPY], NameClaims, 20),
+            *load_per_mode([SLOPPY], Registers, 100, keys=50),
+            *load_per_mode([SLOPPY], SetAdd, 10, keys=5),
+            *load_per_mode([SLOPPY], NameClaims, 20),
         )
         # A store that loses one write in some hundred is found only with thousands of writes.
-        bulk = in_each([SLOPPY], ManyWrites, 5)
+        bulk = load_per_mode([SLOPPY], ManyWrites, 5)
         return tuple(
             TrialPlan(
                 name=name,

@@ -15,8 +15,8 @@ from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.additions import describe_mode, final_values, measure_loss
 from chaos.experiments.measurements.availability import measure_availability
 from chaos.experiments.measurements.cart_returns import ReturnedItem, explain_returns
-from chaos.experiments.trial.plan import TrialPlan, in_each
-from chaos.faults.links import preferred
+from chaos.experiments.trial.plan import TrialPlan, load_per_mode
+from chaos.faults.links import preferred_cut
 from chaos.report.words import percent
 from chaos.workloads.cart import ShoppingCarts
 from chaos.workloads.elements import cart_outcome
@@ -105,8 +105,8 @@ class CartSplit(Experiment):
     expect = (check_cart_items,)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        load = in_each((SLOPPY, STRICT, LAST), ShoppingCarts, RATE_HZ, at_random=True, keys=8)
-        return (plan_half_split(preferred(cuts), load, 5),)
+        load = load_per_mode((SLOPPY, STRICT, LAST), ShoppingCarts, RATE_HZ, at_random=True, keys=8)
+        return (plan_half_split(preferred_cut(cuts), load, 5),)
 
 
 def _carts(trial: Trial, mode: ConsistencyMode) -> CartTotals:

@@ -109,15 +109,17 @@ class Deletes(Experiment):
         )
         await stage.prepare(*quorums, torn)
         reads = [Traffic(workload=each, rate_hz=40, clients=READERS) for each in quorums]
-        async with stage.load(*reads):
-            await stage.last(1, "all is well")
+        async with stage.run_load(*reads):
+            await stage.run_for(1, "all is well")
             async with stage.inject(Fault.of("kill", primary)):
                 await stage.wait_until_noticed()
                 for each in quorums:
                     await _change(stage, each)
-                await stage.last(1.5, f"keys were deleted, and {primary}, which is dead, has them")
+                await stage.run_for(
+                    1.5, f"keys were deleted, and {primary}, which is dead, has them"
+                )
                 await _count_buried(stage, quorums, primary)
-            await stage.last(1, f"{primary} is back with all that it had")
+            await stage.run_for(1, f"{primary} is back with all that it had")
             async with stage.inject(Fault.of("split", alone, how=CutKind.REFUSE)):
                 await stage.wait_until_noticed()
                 await _tear(stage, torn, alone)

@@ -9,7 +9,7 @@ from chaos.checkers.recordings.expiry import EARLY, LATE, TTL_S
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.expiring import ExpiringValues
@@ -58,7 +58,7 @@ class Expiry(Experiment):
                 name="away",
                 title=f"{WRONG} is an hour fast, {AWAY} is away",
                 own={WRONG: {"clock_offset_s": OFF_S}},
-                load=in_each([STRICT], ExpiringValues, 20, keys=140),
+                load=load_per_mode([STRICT], ExpiringValues, 20, keys=140),
                 faults=[ScheduledFault(Fault.of("kill", AWAY), lasts_s=4 * TTL_S)],
                 node={
                     "hinted_handoff": False,

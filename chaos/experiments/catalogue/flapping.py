@@ -16,7 +16,7 @@ from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import all_up_since_s
 from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.measurements.partitions import OPINIONS
-from chaos.experiments.trial.plan import TrialPlan, in_each
+from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.faults.links import PAST, CutKind
 from chaos.faults.schedule import ScheduledFault
 from chaos.report.times import percent_answered
@@ -126,7 +126,7 @@ class FlappingNetwork(Experiment):
                 name=cut,
                 title=f"links {PAST[CutKind(cut)]} and healed, in turn",
                 sides=SIDES,
-                load=in_each(MODES, Registers, 80, keys=60, read_fraction=0.5),
+                load=load_per_mode(MODES, Registers, 80, keys=60, read_fraction=0.5),
                 faults=tuple(_flaps(CutKind(cut), Random(f"{seed} {cut}"))),
                 after_s=AFTER_S,
             )

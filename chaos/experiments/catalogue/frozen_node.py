@@ -15,7 +15,7 @@ from chaos.checkers.support.spans import inner_span
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements import availability
 from chaos.experiments.measurements.moves import measure_phases
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import after_detection
 from chaos.report.times import percent_answered
@@ -156,8 +156,8 @@ class FrozenNode(Experiment):
                 title="a node is paused",
                 sides=sides,
                 load=(
-                    *in_each(MODES, Registers, 40, keys=60),
-                    *in_each(MODES[:1], SetAdd, 10, keys=5),
+                    *load_per_mode(MODES, Registers, 40, keys=60),
+                    *load_per_mode(MODES[:1], SetAdd, 10, keys=5),
                 ),
                 after_s=3,
                 faults=(after_detection(Fault.of("pause", frozen), 4.5),),

@@ -132,13 +132,13 @@ class HealStorm(Experiment):
 
     async def run_trial(self, stage: TrialContext) -> None:
         registers = Registers(SLOPPY, keys=600, read_fraction=0.4)
-        async with stage.load(Traffic(workload=registers, rate_hz=RATE_HZ)):
-            await stage.last(4, f"{RATE_HZ} requests a second, all is well")
+        async with stage.run_load(Traffic(workload=registers, rate_hz=RATE_HZ)):
+            await stage.run_for(4, f"{RATE_HZ} requests a second, all is well")
             async with stage.inject(split_in_halves(CutKind.DROP)):
                 await stage.wait_until_noticed()
-                await stage.last(CUT_S, "both sides write, and keep hints for the other")
-            await stage.last(STORM_S + 0.5, "the split is healed, and replicas are repaired")
+                await stage.run_for(CUT_S, "both sides write, and keep hints for the other")
+            await stage.run_for(STORM_S + 0.5, "the split is healed, and replicas are repaired")
             await wait_until(
                 lambda: is_gauge_zero(stage, "hints_held"), within_s=DRAINED_S_MAX - STORM_S
             )
-            await stage.last(1.5, "hints are delivered, and clients go on")
+            await stage.run_for(1.5, "hints are delivered, and clients go on")

@@ -122,16 +122,16 @@ class HintedHandoff(Experiment):
     async def run_trial(self, stage: TrialContext) -> None:
         primary = str(stage.plan.parameters["primary"])
         traffic = Traffic(workload=Registers(SLOPPY, keys=300, read_fraction=0.3), rate_hz=120)
-        async with stage.load(traffic):
-            await stage.last(1.5, "all is well")
+        async with stage.run_load(traffic):
+            await stage.run_for(1.5, "all is well")
         async with AsyncExitStack() as away:
             async with stage.inject(Fault.of("pause", primary)):
-                async with stage.load(traffic):
-                    await stage.last(HANGS_S, f"{primary} hangs, and is not known to be dead")
+                async with stage.run_load(traffic):
+                    await stage.run_for(HANGS_S, f"{primary} hangs, and is not known to be dead")
                 await away.enter_async_context(stage.inject(Fault.of("kill", primary)))
-            async with stage.load(traffic):
+            async with stage.run_load(traffic):
                 await stage.wait_until_noticed()
-                await stage.last(AWAY_S, f"{primary} is dead, stand-ins take its writes")
+                await stage.run_for(AWAY_S, f"{primary} is dead, stand-ins take its writes")
             hints = await read_gauge(stage, "hints_held")
             holder = max(sorted(hints), key=lambda node: hints[node])
             async with stage.inject(Fault.of("kill", holder)):

@@ -7,7 +7,7 @@ from chaos.experiments.catalogue.halves import MODES
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.partitions import measure_detection, measure_stale_reads
-from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, clients_for_sides, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
 from chaos.faults.schedule import after_detection
@@ -16,7 +16,10 @@ from chaos.workloads.registers import Registers
 ALONE = "n1"
 SIDES = {"alone": (ALONE,), "others": tuple(node for node in NODES if node != ALONE)}
 
-CLIENTS = (*crew({"alone": SIDES["alone"]}, each=2), *crew({"others": SIDES["others"]}))
+CLIENTS = (
+    *clients_for_sides({"alone": SIDES["alone"]}, each=2),
+    *clients_for_sides({"others": SIDES["others"]}),
+)
 """A third of them ask the lone node, so that it gets enough requests to count."""
 
 
@@ -51,7 +54,7 @@ class IsolateOne(Experiment):
                 title=f"links {PAST[CutKind(cut)]}",
                 sides=SIDES,
                 clients=CLIENTS,
-                load=in_each(MODES, Registers, 45, keys=40),
+                load=load_per_mode(MODES, Registers, 45, keys=40),
                 faults=(after_detection(Fault.of("split", *SIDES.values(), how=cut), 7),),
             )
             for cut in cuts

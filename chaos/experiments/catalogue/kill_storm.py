@@ -17,7 +17,7 @@ from chaos.checkers.support.spans import inner_span, outer_span
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import check_all_sides_asked, measure_availability
 from chaos.experiments.measurements.moves import measure_phases
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.report.times import percent_answered
@@ -132,8 +132,8 @@ class KillStorm(Experiment):
             name="storm",
             title="kills under load",
             load=(
-                *in_each((STRICT, SLOPPY), Registers, 60, keys=60),
-                *in_each((SLOPPY,), SetAdd, 10, keys=5),
+                *load_per_mode((STRICT, SLOPPY), Registers, 60, keys=60),
+                *load_per_mode((SLOPPY,), SetAdd, 10, keys=5),
             ),
             faults=(*singles, pair, all_),
             calm_s=1.5,

@@ -29,10 +29,10 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import longest_outage_s
 from chaos.experiments.trial.context import NOTICED_S_MAX, TrialContext
 from chaos.experiments.trial.deployments.sentinel import SENTINELS, SERVERS
-from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan, in_each
-from chaos.experiments.trial.run_plan import traffics_of
+from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan, load_per_mode
+from chaos.experiments.trial.run_plan import make_traffics
 from chaos.faults.fault import Fault
-from chaos.faults.links import preferred
+from chaos.faults.links import preferred_cut
 from chaos.workloads.logins import Logins
 from chaos.workloads.queue import JobQueue
 from chaos.workloads.redis_clients import LOOSE, REDIS, RedisClients
@@ -149,16 +149,18 @@ class LeaderComparison(Experiment):
                 nodes=one.nodes,
                 node=one.settings,
                 parameters={**one.parameters, "fault": fault},
-                cut=preferred(cuts) if fault == "cut" else "",
+                cut=preferred_cut(cuts) if fault == "cut" else "",
                 redis_only=True,
                 clients=_clients(one.nodes),
                 load=(
-                    *in_each([one.mode], Logins, 24, keys=400),
-                    *in_each(
+                    *load_per_mode([one.mode], Logins, 24, keys=400),
+                    *load_per_mode(
                         [one.mode], RedisClients, 60, name="sessions", keys=6, by_sentinel=True
                     ),
-                    *in_each([one.mode], RedisClients, 24, name="locks", keys=80, by_sentinel=True),
-                    *in_each([one.mode] if one.has_lists else [], JobQueue, 24),
+                    *load_per_mode(
+                        [one.mode], RedisClients, 24, name="locks", keys=80, by_sentinel=True
+                    ),
+                    *load_per_mode([one.mode] if one.has_lists else [], JobQueue, 24),
                 ),
                 expected_s=CALM_S + FAULT_S + AFTER_S + 10,
             )
@@ -167,13 +169,13 @@ class LeaderComparison(Experiment):
         )
 
     async def run_trial(self, stage: TrialContext) -> None:
-        traffics = traffics_of(stage.plan)
+        traffics = make_traffics(stage.plan)
         primary = await _primary(stage)
-        async with stage.load(*traffics):
-            await stage.last(CALM_S, "all is well")
+        async with stage.run_load(*traffics):
+            await stage.run_for(CALM_S, "all is well")
             async with stage.inject(_fault(stage.plan, primary)) as text:
-                await stage.last(FAULT_S, text)
-            await stage.last(AFTER_S, "all is mended")
+                await stage.run_for(FAULT_S, text)
+            await stage.run_for(AFTER_S, "all is mended")
         if isinstance(queue := traffics[-1].workload, JobQueue):
             stage.say("emptying the queue")
             await _primary(stage)

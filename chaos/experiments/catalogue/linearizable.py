@@ -14,7 +14,7 @@ from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.checkers.recordings.windows import fault_window, requests_in
 from chaos.checkers.rules import commands
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
 from chaos.faults.schedule import ScheduledFault
@@ -27,8 +27,8 @@ REST_S: Final = 1.0
 DELAY_MS: Final = 15
 
 LOAD: Final = (
-    *in_each([LINEARIZABLE], NumberCommands, 60, at_random=True, keys=4, database=0),
-    *in_each([LOOSE], NumberCommands, 30, at_random=True, keys=4, database=1),
+    *load_per_mode([LINEARIZABLE], NumberCommands, 60, at_random=True, keys=4, database=0),
+    *load_per_mode([LOOSE], NumberCommands, 30, at_random=True, keys=4, database=1),
 )
 
 SERVED: Final = Rule(

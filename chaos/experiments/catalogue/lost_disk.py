@@ -16,7 +16,7 @@ from chaos.clusters.local.waiting import wait_until
 from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.plan import NODES, TrialPlan, crew
+from chaos.experiments.trial.plan import NODES, TrialPlan, clients_for_sides
 from chaos.faults.fault import Fault
 from chaos.workloads.cold_data import ColdData
 
@@ -132,7 +132,7 @@ class LostDisk(Experiment):
                 name=name,
                 title=title,
                 modes=(STRICT,),
-                clients=crew({"others": [asked]}, each=4),
+                clients=clients_for_sides({"others": [asked]}, each=4),
                 expected_s=24,
                 convergence_s_max=60.0,
                 node={"hinted_handoff": False, "hint_age_s_max": 1.0, "read_repair": False},
@@ -151,7 +151,7 @@ class LostDisk(Experiment):
         if not await wait_until(lambda: stage.observer.all_equal(nodes), within_s=EQUAL_S_MAX):
             raise ClusterError(f"replicas differ {EQUAL_S_MAX:g} s after they were written")
         stage.mark("warm")
-        await stage.last(IDLE_S, "the cluster is idle")
+        await stage.run_for(IDLE_S, "the cluster is idle")
         async with stage.inject(Fault.of("wipe" if stage.plan.name == WIPED else "kill", node)):
             if stage.plan.name != WIPED:
                 primaries = {where.key: where.primaries for where in stage.placements.values()}
@@ -159,4 +159,4 @@ class LostDisk(Experiment):
                 first, *between, final = sorted(its, key=archive.hash_of)
                 missed = [first, final, *stage.rng.sample(between, FEW - 2)]
                 await archive.replace(next(iter(stage.clients.values())), missed, stage.rng)
-            await stage.last(SEEN_S, f"{node} is away")
+            await stage.run_for(SEEN_S, f"{node} is away")

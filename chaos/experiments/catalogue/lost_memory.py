@@ -6,7 +6,7 @@ from random import Random
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import measure_phases
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.blind import BlindWrites
@@ -45,9 +45,9 @@ class LostMemory(Experiment):
                 name="wiped",
                 title="the disk of a node is emptied",
                 load=(
-                    *in_each((STRICT, SLOPPY), Registers, 60, keys=30, read_fraction=0.3),
+                    *load_per_mode((STRICT, SLOPPY), Registers, 60, keys=30, read_fraction=0.3),
                     # So many keys that most get no hint, which would bring their counters back.
-                    *in_each((SLOPPY,), BlindWrites, 80, keys=300),
+                    *load_per_mode((SLOPPY,), BlindWrites, 80, keys=300),
                 ),
                 faults=[ScheduledFault(wipe, lasts_s=0.5), ScheduledFault(slow, lasts_s=9)],
                 calm_s=6,

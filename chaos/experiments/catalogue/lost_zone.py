@@ -7,7 +7,7 @@ from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.rules.coverage import HINT
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import check_all_answered, measure_phases
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import after_detection
 from chaos.workloads.registers import Registers
@@ -37,7 +37,7 @@ class LostZone(Experiment):
             nodes=(*NODES, "n6"),
             own={node: {"zone": zone} for zone, nodes in ZONES.items() for node in nodes},
             sides={zone: nodes for zone, nodes in ZONES.items() if zone != dead},
-            load=in_each(MODES, Registers, 30, keys=40),
+            load=load_per_mode(MODES, Registers, 30, keys=40),
             faults=(after_detection(Fault.of("kill", ZONES[dead]), 3),),
         )
         return (plan,)

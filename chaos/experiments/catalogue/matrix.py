@@ -25,9 +25,9 @@ from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements import additions
 from chaos.experiments.measurements.availability import check_predicted_availability
-from chaos.experiments.trial.plan import NODES, ClientPlan, LoadSpec, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, ClientPlan, LoadSpec, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
-from chaos.faults.links import CutKind, preferred
+from chaos.faults.links import CutKind, preferred_cut
 from chaos.faults.schedule import after_detection
 from chaos.report.cap_table import QUIET as NO_FAULT
 from chaos.workloads.registers import Registers
@@ -115,7 +115,7 @@ def _load(size: _Size, seed: str) -> tuple[LoadSpec, ...]:
             (with_siblings, Registers, REGISTERS, size.registers),
             (MODES, SetAdd, SETS, size.sets),
         )
-        for flow in in_each(
+        for flow in load_per_mode(
             [*modes, CONSISTENT], workload, _KEY_RATE_HZ * keys, at_random=True, keys=keys
         )
     )
@@ -244,7 +244,7 @@ class Matrix(Experiment):
         return f"dynamo chaos matrix{chosen}{' --light' * self._is_light}"
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        kind = CutKind(preferred(cuts))  # all of them would be three matrices
+        kind = CutKind(preferred_cut(cuts))  # all of them would be three matrices
         names = (CALM, *self._faults) if self._has_fault_free_trial else self._faults
         size = _LIGHT if self._is_light else _FULL
         return tuple(

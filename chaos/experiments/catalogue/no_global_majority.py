@@ -13,9 +13,9 @@ from chaos.experiments.catalogue.halves import MODES
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements import partitions
 from chaos.experiments.measurements.availability import check_predicted_availability
-from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, clients_for_sides, load_per_mode
 from chaos.faults.fault import Fault
-from chaos.faults.links import preferred
+from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import after_detection
 from chaos.workloads.registers import Registers
 
@@ -31,10 +31,10 @@ SIDES: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
     BRIDGE: {"A": NODES[:2], BRIDGE: (MIDDLE,), "B": NODES[3:]},
 }
 CLIENTS: Final = {
-    RING: crew(SIDES[RING]),
+    RING: clients_for_sides(SIDES[RING]),
     BRIDGE: (
-        *crew({side: SIDES[BRIDGE][side] for side in "AB"}),
-        *crew({BRIDGE: (MIDDLE,)}, each=2),
+        *clients_for_sides({side: SIDES[BRIDGE][side] for side in "AB"}),
+        *clients_for_sides({BRIDGE: (MIDDLE,)}, each=2),
     ),
 }
 
@@ -90,8 +90,8 @@ class NoGlobalMajority(Experiment):
                 title=f"{shape}: {text}",
                 sides=SIDES[shape],
                 clients=CLIENTS[shape],
-                load=in_each(MODES, Registers, 45, keys=40),
-                faults=(after_detection(replace(fault, how=preferred(cuts)), 8),),
+                load=load_per_mode(MODES, Registers, 45, keys=40),
+                faults=(after_detection(replace(fault, how=preferred_cut(cuts)), 8),),
             )
             for shape, (fault, text) in SHAPES.items()
         )

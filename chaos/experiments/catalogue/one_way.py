@@ -12,7 +12,7 @@ from chaos.checkers.recordings.windows import fault_window, requests_in
 from chaos.experiments.experiment import Experiment, all_trials
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.partitions import measure_detection
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import after_detection
 from chaos.report.words import percent
@@ -146,7 +146,7 @@ class OneWay(Experiment):
                 name=name,
                 title=text,
                 sides=SIDES,
-                load=in_each(MODES, Registers, 50, keys=60, read_fraction=0.3),
+                load=load_per_mode(MODES, Registers, 50, keys=60, read_fraction=0.3),
                 faults=(
                     after_detection(Fault.of("cut", *SIDES.values(), one_way=True, only=only)),
                 ),

@@ -19,7 +19,7 @@ from chaos.experiments.measurements.partitions import measure_stale_reads
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
 from chaos.faults.fault import Fault
-from chaos.faults.links import preferred
+from chaos.faults.links import preferred_cut
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import Workload
 
@@ -100,7 +100,7 @@ class PartialSplit(Experiment):
                 title=f"{ONE} and {OTHER} do not hear each other",
                 modes=MODES,
                 sides=SIDES,
-                cut=preferred(cuts),
+                cut=preferred_cut(cuts),
                 expected_s=CUT_S + 16,
             ),
         )
@@ -109,12 +109,12 @@ class PartialSplit(Experiment):
         registers = [Registers(mode, keys=60, read_fraction=0.4) for mode in stage.plan.modes]
         text = f"{ONE} and {OTHER} do not hear each other"
         async with AsyncExitStack() as cut:
-            async with stage.load(*(Traffic(workload=each, rate_hz=60) for each in registers)):
-                await stage.last(2, "all is well")
+            async with stage.run_load(*(Traffic(workload=each, rate_hz=60) for each in registers)):
+                await stage.run_for(2, "all is well")
                 broken = stage.inject(Fault.of("cut", ONE, OTHER, how=stage.plan.cut))
                 await cut.enter_async_context(broken)
                 await stage.wait_until_noticed()
-                await stage.last(CUT_S, text)
+                await stage.run_for(CUT_S, text)
             stage.say("no load, and the link is still cut: waiting until replicas are equal")
             await _relayed(stage, registers)
 

@@ -124,17 +124,17 @@ class StalenessPrediction(Experiment):
         links = sorted(all_links(stage.plan.nodes))
         stage.rng.shuffle(links)
         trace = Traffic(workload=traced, rate_hz=TRACED_HZ, clients=(TRACER,))
-        async with stage.load(trace):
-            await stage.last(CALM_S, "measuring the ways without delay")
+        async with stage.run_load(trace):
+            await stage.run_for(CALM_S, "measuring the ways without delay")
         writes = [
             Traffic(workload=each, rate_hz=RATES_HZ[each.mode], clients=(WRITER,)) for each in looks
         ]
         # The load ends before the delays do: what is under way must not arrive early.
         async with (
             stage.inject(*_delays(links)),
-            stage.load(trace, *writes),
+            stage.run_load(trace, *writes),
         ):
-            await stage.last(DELAYED_S, "writing, and reading 5 to 150 ms after")
+            await stage.run_for(DELAYED_S, "writing, and reading 5 to 150 ms after")
 
     def conclude(self, recording: Recording) -> Findings:
         trial = recording.trials[0]

@@ -159,10 +159,10 @@ class QuorumIsNotAtomic(Experiment):
             )
             for sources, (ms, jitter_ms) in [(FAR, FAR_MS), *((node, NEAR_MS) for node in near)]
         ]
-        async with stage.load(*traffics):
-            await stage.last(CALM_S, "all is well")
+        async with stage.run_load(*traffics):
+            await stage.run_for(CALM_S, "all is well")
             async with stage.inject(*delays):
-                await stage.last(DELAYED_S, "a writer and four readers race for key after key")
+                await stage.run_for(DELAYED_S, "a writer and four readers race for key after key")
 
 
 def _tried(trial: Trial, mode: ConsistencyMode) -> RacedKeys:

@@ -11,8 +11,8 @@ from chaos.checkers.recordings.recording import Trial
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.experiments.trial.run_plan import play
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
+from chaos.experiments.trial.run_plan import run_plan
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.clients.lab_client import Target
@@ -65,7 +65,7 @@ class ReadRepair(Experiment):
             TrialPlan(
                 name="missed",
                 title="a node missed some seconds of writes",
-                load=in_each((STRICT,), Registers, 80, keys=KEYS, read_fraction=0.0),
+                load=load_per_mode((STRICT,), Registers, 80, keys=KEYS, read_fraction=0.0),
                 faults=[ScheduledFault(Fault.of("kill", Random(seed).choice(NODES)), lasts_s=4.0)],
                 after_s=0.0,
                 node={"anti_entropy": False, "hinted_handoff": False, "hint_age_s_max": 1.0},
@@ -73,16 +73,16 @@ class ReadRepair(Experiment):
         )
 
     async def run_trial(self, stage: TrialContext) -> None:
-        await play(stage)
+        await run_plan(stage)
         await stage.wait_until_noticed()
-        stage.figures[BEHIND] = await stage.differing()
+        stage.figures[BEHIND] = await stage.count_differing()
         stage.say("reading each key once")
         [client, *_] = stage.clients.values()
         for _, bucket, key in stage.placements:
             await client.get(Target(STRICT, "read once", bucket, key, client.draw_node(stage.rng)))
 
         async def all_mended() -> bool:
-            stage.figures[LEFT] = await stage.differing()
+            stage.figures[LEFT] = await stage.count_differing()
             return not stage.figures[LEFT]
 
         await wait_until(all_mended, within_s=REPAIR_S_MAX)

@@ -17,10 +17,10 @@ from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import blame_unanswered
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.plan import TrialPlan, in_each
-from chaos.experiments.trial.run_plan import play, traffics_of
+from chaos.experiments.trial.plan import TrialPlan, load_per_mode
+from chaos.experiments.trial.run_plan import make_traffics, run_plan
 from chaos.faults.fault import Fault
-from chaos.faults.links import preferred
+from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.cart import ShoppingCarts
 from chaos.workloads.counters import DataTypeUpdates
@@ -65,13 +65,13 @@ class TwoRegions(Experiment):
     predicted = "Nothing."
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        cut = Fault.of("split", *SIDES.values(), how=preferred(cuts))
+        cut = Fault.of("split", *SIDES.values(), how=preferred_cut(cuts))
         both_doors = (
-            *in_each([SLOPPY], ShoppingCarts, 12),
-            *in_each([SLOPPY], Deletes, 12),
-            *in_each([_COUNTERS], DataTypeUpdates, 12, keys=3),
-            *in_each([REDIS], RedisClients, 18, name="counters", keys=3),
-            *in_each([REDIS], Logins, 18, keys=250, logout_fraction=0.4),
+            *load_per_mode([SLOPPY], ShoppingCarts, 12),
+            *load_per_mode([SLOPPY], Deletes, 12),
+            *load_per_mode([_COUNTERS], DataTypeUpdates, 12, keys=3),
+            *load_per_mode([REDIS], RedisClients, 18, name="counters", keys=3),
+            *load_per_mode([REDIS], Logins, 18, keys=250, logout_fraction=0.4),
         )
         return tuple(
             TrialPlan(
@@ -87,12 +87,17 @@ class TwoRegions(Experiment):
             )
             for name, title, load, lasts_s in (
                 ("cut", "the link is cut", both_doors, CUT_S),
-                ("lost", "us is lost", in_each([REDIS], Logins, 30, keys=300), BEFORE_LOSS_S),
+                (
+                    "lost",
+                    "us is lost",
+                    load_per_mode([REDIS], Logins, 30, keys=300),
+                    BEFORE_LOSS_S,
+                ),
             )
         )
 
     async def run_trial(self, stage: TrialContext) -> None:
-        await (play(stage) if stage.plan.name == "cut" else _lose_us(stage))
+        await (run_plan(stage) if stage.plan.name == "cut" else _lose_us(stage))
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
         always = (*check_lab(trial), health.check(trial), check_none_fails(trial))
@@ -118,10 +123,10 @@ class TwoRegions(Experiment):
 
 async def _lose_us(stage: TrialContext) -> None:
     (cut,) = stage.plan.faults
-    async with stage.load(*traffics_of(stage.plan)):
-        await stage.last(stage.plan.calm_s, "all is well")
+    async with stage.run_load(*make_traffics(stage.plan)):
+        await stage.run_for(stage.plan.calm_s, "all is well")
         async with stage.inject(cut.fault) as text:
-            await stage.last(cut.lasts_s, text)
+            await stage.run_for(cut.lasts_s, text)
             stage.mark("asked")
             try:
                 async with stage.operator_client("us.n1") as client:
@@ -132,7 +137,7 @@ async def _lose_us(stage: TrialContext) -> None:
                 stage.figures[LAG] = eu.lag_ms / 1000
             await stage.inject_for_good(Fault.of("kill", SIDES["us"]))
             stage.members = SIDES["eu"]
-        await stage.last(stage.plan.after_s, "eu goes on alone")
+        await stage.run_for(stage.plan.after_s, "eu goes on alone")
 
 
 def _only(trial: Trial, workload: str) -> Trial:

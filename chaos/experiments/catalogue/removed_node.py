@@ -14,7 +14,7 @@ from chaos.checkers.recordings.recording import Trial
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.trial.context import Traffic, TrialContext
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.workloads.registers import Registers
 from dynamo.errors import DynamoError
@@ -62,7 +62,7 @@ class RemovedNode(Experiment):
         plan = TrialPlan(
             name="removed",
             title="one node is away, and another is lost",
-            load=in_each(MODES, Registers, 50, keys=40),
+            load=load_per_mode(MODES, Registers, 50, keys=40),
             convergence_s_max=60.0,
         )
         return (plan,)
@@ -70,8 +70,8 @@ class RemovedNode(Experiment):
     async def run_trial(self, stage: TrialContext) -> None:
         away, gone = stage.rng.sample(NODES, 2)
         traffics = [Traffic(workload=flow.make(), rate_hz=flow.rate_hz) for flow in stage.plan.load]
-        async with stage.load(*traffics):
-            await stage.last(stage.plan.calm_s, "all is well")
+        async with stage.run_load(*traffics):
+            await stage.run_for(stage.plan.calm_s, "all is well")
             # Otherwise a request might tell it of the removal before it has gossiped.
             others = [node for node in NODES if node not in (away, gone)]
             late = Fault.of("delay", others, away, one_way=True, only="requests", delay_ms=500)
@@ -79,10 +79,10 @@ class RemovedNode(Experiment):
                 await stage.inject_for_good(Fault.of("wipe", gone))
                 await stage.wait_until_noticed()
                 await stage.remove_member(gone)
-                await stage.last(1, f"{gone} is removed, and {away} does not know")
+                await stage.run_for(1, f"{gone} is removed, and {away} does not know")
             stage.say(f"{away} is back, and took {gone} for a member")
             await _watch(stage, gone)
-            await stage.moved()
+            await stage.wait_until_moved()
 
 
 async def _watch(stage: TrialContext, gone: str) -> None:

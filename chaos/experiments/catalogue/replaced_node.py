@@ -7,7 +7,7 @@ from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.rules.coverage import HINT
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import check_all_answered, check_move
-from chaos.experiments.trial.plan import NODES, MembershipChange, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, MembershipChange, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.registers import Registers
@@ -44,7 +44,7 @@ class ReplacedNode(Experiment):
             title=f"n6 replaces {dead}",
             nodes=(*NODES, "n6"),
             sides={"others": others},
-            load=in_each(MODES, Registers, 80, keys=200),
+            load=load_per_mode(MODES, Registers, 80, keys=200),
             faults=(
                 ScheduledFault(
                     Fault.of("wipe", dead), 0.0, after_detection=True, is_permanent=True

@@ -13,7 +13,7 @@ from chaos.experiments.catalogue.halves import SIDES, plan_half_split
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements import additions
 from chaos.experiments.trial.plan import ClientPlan, LoadSpec, TrialPlan
-from chaos.faults.links import preferred
+from chaos.faults.links import preferred_cut
 from chaos.workloads.elements import SetOutcome, find_changes, set_outcome
 from chaos.workloads.set_add import SetAdd
 
@@ -134,7 +134,7 @@ class SiblingsOrClocks(Experiment):
             for side, nodes in SIDES.items()
             for node in nodes
         ]
-        load, cut = [variant.load_spec for variant in VARIANTS], preferred(cuts)
+        load, cut = [variant.load_spec for variant in VARIANTS], preferred_cut(cuts)
         return (plan_half_split(cut, load, CUT_S, clients=clients, calm_s=CALM_S, after_s=CALM_S),)
 
 

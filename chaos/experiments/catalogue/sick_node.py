@@ -12,7 +12,7 @@ from chaos.checkers.recordings.windows import TAIL_S, Window
 from chaos.checkers.support.spans import inner_span
 from chaos.experiments.experiment import Experiment, all_trials
 from chaos.experiments.measurements.availability import latency_quantile_ms
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.report.times import percent_answered
@@ -29,9 +29,9 @@ ANSWERED_PERCENT_MIN: Final = 99.0
 P99_FACTOR_MAX: Final = 2
 
 LOAD: Final = (
-    *in_each([SLOPPY], Registers, 50, keys=60),
-    *in_each([REDIS], RedisClients, 20, name="sessions", keys=20),
-    *in_each([REDIS], RedisClients, 30, name="counters", keys=20),
+    *load_per_mode([SLOPPY], Registers, 50, keys=60),
+    *load_per_mode([REDIS], RedisClients, 20, name="sessions", keys=20),
+    *load_per_mode([REDIS], RedisClients, 30, name="counters", keys=20),
 )
 
 ANSWERED: Final = "requests are answered beside a sick node"

@@ -20,7 +20,7 @@ from chaos.experiments.measurements.availability import (
     find_suspicions,
     latency_quantile_ms,
 )
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.registers import Registers
@@ -214,7 +214,7 @@ class SlowReplica(Experiment):
             name="slow",
             title="one slow node",
             sides={"others": tuple(node for node in NODES if node != slow)},
-            load=in_each((ONE, TWO, ALL), Registers, 35, keys=60),
+            load=load_per_mode((ONE, TWO, ALL), Registers, 35, keys=60),
             faults=[ScheduledFault(fault, lasts_s=SLOW_S)],
             calm_s=3,
             node={"replica_timeout_s": 1.0},

@@ -16,10 +16,10 @@ from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.regions import REGION_NODES, SIDES
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.plan import NODES, TrialPlan, in_each
-from chaos.experiments.trial.run_plan import traffics_of
+from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
+from chaos.experiments.trial.run_plan import make_traffics
 from chaos.faults.fault import Fault
-from chaos.faults.links import preferred
+from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.clients.redis import CommandError
 from chaos.workloads.redis_clients import REDIS
@@ -89,7 +89,7 @@ class SmallDisks(Experiment):
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         down = Fault.of("kill", NODES[2])
-        cut = Fault.of("split", *SIDES.values(), how=preferred(cuts))
+        cut = Fault.of("split", *SIDES.values(), how=preferred_cut(cuts))
         return tuple(
             TrialPlan(
                 name=name,
@@ -100,7 +100,7 @@ class SmallDisks(Experiment):
                 modes=(STRICT, REDIS),
                 node={"map_bytes_max": DISK_BYTES, "replica_timeout_s": 2.0},
                 parameters={"claims": "each"},
-                load=in_each([STRICT], Registers, 10, keys=10),
+                load=load_per_mode([STRICT], Registers, 10, keys=10),
                 faults=[ScheduledFault(fault, lasts_s=0)],
                 expected_s=expected_s,
             )
@@ -117,8 +117,8 @@ class SmallDisks(Experiment):
         writers = [_Writer(stage, side[:2]) for side in stage.plan.sides.values() or [NODES]]
         if evicts or stage.plan.sides:
             await stage.set_database(str(DATABASE), {"eviction": "volatile-ttl"})
-        async with stage.load(*traffics_of(stage.plan)):
-            await stage.last(stage.plan.calm_s, "all is well")
+        async with stage.run_load(*make_traffics(stage.plan)):
+            await stage.run_for(stage.plan.calm_s, "all is well")
             async with stage.inject(stage.plan.faults[0].fault):
                 await stage.wait_until_noticed()
                 stage.say("writing ten times the size of a disk")
@@ -199,7 +199,7 @@ async def _repair(stage: TrialContext) -> None:
     """Compare the disks, since a hash tree also has a repair that is about to fail for space."""
 
     async def is_stored() -> bool:
-        return not await stage.differing()
+        return not await stage.count_differing()
 
     stage.say("waiting until every replica has made space for what it lacks")
     await wait_until(is_stored, within_s=stage.plan.convergence_s_max)

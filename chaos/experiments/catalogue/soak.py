@@ -18,8 +18,8 @@ from chaos.experiments.catalogue.soak_plan import ROUND_S, SPARE, draw_rounds
 from chaos.experiments.experiment import Experiment, all_trials, each_trial
 from chaos.experiments.measurements.availability import blame_unanswered
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan, crew
-from chaos.experiments.trial.run_plan import play
+from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan, clients_for_sides
+from chaos.experiments.trial.run_plan import run_plan
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
 from chaos.report.times import percent_answered
@@ -36,7 +36,7 @@ RECOVERED: Final = Rule(
     "once all is healed, requests are answered again", "request", needs_cases=True
 )
 
-CREW: Final = crew({"all": NODES})
+CREW: Final = clients_for_sides({"all": NODES})
 
 _DATED: Final = 4
 _DATED_KEYS: Final = 12  # for each wrong clock; three in five have the node for a primary
@@ -200,7 +200,7 @@ class Soak(Experiment):
             if fault.kind == "clock":
                 await _date(stage, fault.nodes[0], dated)
 
-        await play(stage, then=date)
+        await run_plan(stage, then=date)
 
 
 def _announce(stage: TrialContext) -> None:

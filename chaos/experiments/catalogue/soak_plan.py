@@ -14,7 +14,7 @@ from msgspec import structs
 
 from chaos.checkers.recordings.expiry import TOUCHED_S
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.experiments.trial.plan import NODES, LoadSpec, MembershipChange, in_each
+from chaos.experiments.trial.plan import NODES, LoadSpec, MembershipChange, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.generator import CUT_SHAPES, FaultTarget
 from chaos.faults.links import CutKind
@@ -63,27 +63,27 @@ _TYPES: Final = (Conflicts.COUNTER, Conflicts.SET)
 _TOKEN: Final = ConsistencyMode(r=1, w=1, sloppy=True, token=True)
 
 FEATURES: Final[Mapping[str, tuple[LoadSpec, ...]]] = {
-    "lists": in_each([LISTED], KeyLists, 6, keys=20),
-    "tokens": in_each([_TOKEN], Deletes, 10, keys=4),
-    "loose types": in_each(
+    "lists": load_per_mode([LISTED], KeyLists, 6, keys=20),
+    "tokens": load_per_mode([_TOKEN], Deletes, 10, keys=4),
+    "loose types": load_per_mode(
         [ConsistencyMode(r=1, w=1, sloppy=True, conflicts=c) for c in _TYPES],
         DataTypeUpdates,
         4,
         keys=3,
     ),
-    "strict types": in_each(
+    "strict types": load_per_mode(
         [ConsistencyMode(r=2, w=3, sloppy=False, conflicts=c) for c in _TYPES],
         DataTypeUpdates,
         4,
         keys=3,
     ),
-    "sessions": in_each([REDIS], RedisClients, 8, name="sessions", keys=4, by_sentinel=True),
-    "counters": in_each([REDIS], RedisClients, 10, name="counters", keys=3),
-    "locks": in_each([REDIS], RedisClients, 10, name="locks", keys=240),
-    "leases": in_each([REDIS], RedisClients, 24, name="leases", keys=2),
-    "expiry": in_each([LISTED], ExpiringValues, 3, keys=180),
-    "loose locks": in_each([LOOSE], RedisClients, 10, name="locks", keys=240),
-    "rival TTLs": in_each(
+    "sessions": load_per_mode([REDIS], RedisClients, 8, name="sessions", keys=4, by_sentinel=True),
+    "counters": load_per_mode([REDIS], RedisClients, 10, name="counters", keys=3),
+    "locks": load_per_mode([REDIS], RedisClients, 10, name="locks", keys=240),
+    "leases": load_per_mode([REDIS], RedisClients, 24, name="leases", keys=2),
+    "expiry": load_per_mode([LISTED], ExpiringValues, 3, keys=180),
+    "loose locks": load_per_mode([LOOSE], RedisClients, 10, name="locks", keys=240),
+    "rival TTLs": load_per_mode(
         [ConsistencyMode(r=1, w=1, sloppy=True, conflicts=Conflicts.COUNTER)],
         ConcurrentTtls,
         3,

@@ -12,8 +12,8 @@ from chaos.checkers.rules import commands
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import longest_outage_s
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.plan import AROUND_S, NODES, ClientPlan, TrialPlan, in_each
-from chaos.experiments.trial.run_plan import traffics_of
+from chaos.experiments.trial.plan import AROUND_S, NODES, ClientPlan, TrialPlan, load_per_mode
+from chaos.experiments.trial.run_plan import make_traffics
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
 from chaos.report.times import percent_answered
@@ -89,7 +89,7 @@ class TokenBucketCalls(Experiment):
                 nodes=NODES[:3],
                 clients=[ClientPlan(name=f"at-{n}", side="all", nodes=(n,)) for n in NODES[:3]],
                 cut="" if name == KILLED else name,
-                load=in_each([REDIS], NumberCommands, 90, at_random=True, **options),
+                load=load_per_mode([REDIS], NumberCommands, 90, at_random=True, **options),
                 expected_s=CUT_S + AROUND_S,
             )
             for name, title in (titles | {KILLED: "the coordinator is killed"}).items()
@@ -97,8 +97,8 @@ class TokenBucketCalls(Experiment):
 
     async def run_trial(self, stage: TrialContext) -> None:
         plan = stage.plan
-        async with stage.load(*traffics_of(plan)):
-            await stage.last(plan.calm_s, "all is well")
+        async with stage.run_load(*make_traffics(plan)):
+            await stage.run_for(plan.calm_s, "all is well")
             [(first, second, _)] = [one.primaries for one in stage.placements.values()]
             fault = (
                 Fault.of("cut", first, second, how=plan.cut)
@@ -107,5 +107,5 @@ class TokenBucketCalls(Experiment):
             )
             async with stage.inject(fault) as text:
                 await stage.wait_until_noticed()
-                await stage.last(CUT_S if plan.cut else KILLED_S, text)
-            await stage.last(plan.after_s, "all is mended")
+                await stage.run_for(CUT_S if plan.cut else KILLED_S, text)
+            await stage.run_for(plan.after_s, "all is mended")

@@ -14,8 +14,8 @@ from chaos.clusters.local.open_files import count_open_files
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measurements.availability import blame_unanswered
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.plan import NODES, TrialPlan, crew, in_each
-from chaos.experiments.trial.run_plan import play
+from chaos.experiments.trial.plan import NODES, TrialPlan, clients_for_sides, load_per_mode
+from chaos.experiments.trial.run_plan import run_plan
 from chaos.faults.fault import Fault
 from chaos.faults.links import Link, Stream, all_links
 from chaos.faults.schedule import ScheduledFault
@@ -96,14 +96,14 @@ class TornStreams(Experiment):
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         among = all_links(NODES)
-        links = all_links(NODES, [client.name for client in crew({"all": NODES})])
+        links = all_links(NODES, [client.name for client in clients_for_sides({"all": NODES})])
         plan = TrialPlan(
             name="torn",
             title="torn, sliced, reset",
             load=(
-                *in_each((STRICT, SLOPPY), Registers, 45, keys=50),
-                *in_each((SLOPPY,), SetAdd, 10, keys=5),
-                *in_each((STRICT,), Deletes, 10, keys=10),
+                *load_per_mode((STRICT, SLOPPY), Registers, 45, keys=50),
+                *load_per_mode((SLOPPY,), SetAdd, 10, keys=5),
+                *load_per_mode((STRICT,), Deletes, 10, keys=10),
             ),
             faults=[
                 ScheduledFault(fault, at_s=number * (TURN_S + _CHANGE_S), lasts_s=TURN_S)
@@ -117,7 +117,7 @@ class TornStreams(Experiment):
 
     async def run_trial(self, stage: TrialContext) -> None:
         await _count_files(stage, BEFORE)
-        await play(stage)
+        await run_plan(stage)
         await _count_files(stage, AFTERWARDS)
 
 

@@ -20,7 +20,7 @@ from chaos.experiments.measurements.availability import find_suspicions
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
-from chaos.faults.links import PAST, CutKind, preferred
+from chaos.faults.links import PAST, CutKind, preferred_cut
 from chaos.report.words import percent
 from chaos.workloads.scripted_set_adds import ScriptedSetAdds
 
@@ -107,8 +107,8 @@ class WrongClock(Experiment):
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
             TrialPlan(
-                name=preferred(cuts),
-                title=f"{WRONG} is {-OFF_S:g} s slow, links {PAST[CutKind(preferred(cuts))]}",
+                name=preferred_cut(cuts),
+                title=f"{WRONG} is {-OFF_S:g} s slow, links {PAST[CutKind(preferred_cut(cuts))]}",
                 modes=(LAST, SIBLINGS, SEEN),
                 clients=(
                     ClientPlan(name=SLOW, side="A", nodes=(WRONG,)),
@@ -116,7 +116,7 @@ class WrongClock(Experiment):
                     ClientPlan(name=FAR, side="B", nodes=SIDES["B"]),
                 ),
                 sides=SIDES,
-                cut=preferred(cuts),
+                cut=preferred_cut(cuts),
                 expected_s=22,
             ),
         )
@@ -140,7 +140,7 @@ class WrongClock(Experiment):
                     await _round(stage, "some keys are written on one side of the split", first)
                     last = {each: keys.last for each, keys in group.items()}
                     await _round(stage, "and later on the other", last)
-            await stage.last(1.5, "the split is healed, the clock is still wrong")
+            await stage.run_for(1.5, "the split is healed, the clock is still wrong")
 
 
 class _Shares(NamedTuple):
@@ -180,7 +180,7 @@ async def _round(
 
     for each, keys in turns.items():
         each.begin_round(keys)
-    async with stage.load(
+    async with stage.run_load(
         *(
             Traffic(workload=each, rate_hz=RATE_HZ, clients=(client,))
             for each, keys in turns.items()

@@ -18,7 +18,7 @@ from chaos.experiments.catalogue.index import SETS, find_experiments
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner import files, real_run
 from chaos.experiments.runner.judging import find_anomalies, judge_run, why_invalid
-from chaos.experiments.runner.progress import Bar
+from chaos.experiments.runner.progress import ProgressBar
 from chaos.experiments.runner.real_run import RunRequest
 from chaos.experiments.trial.deployments.startup import DEPLOYMENTS
 from chaos.faults.links import all_links
@@ -45,7 +45,7 @@ async def perform(batch: Batch, console: Console) -> Verdict:
     for order in batch.runs:
         _require_possible(order)
     _make(batch.directory)
-    judgements, bar = [], Bar(console)
+    judgements, bar = [], ProgressBar(console)
     bar.say("looking for Toxiproxy")
     async with (
         bar.show_with_estimate(expected_s),
@@ -68,7 +68,7 @@ def simulate(batch: Batch, console: Console) -> Verdict:
     for order in batch.runs:
         simulated_run.require_simulable(order)
     _make(batch.directory)
-    judgements, bar = [], Bar(console)
+    judgements, bar = [], ProgressBar(console)
     with bar.show():
         for order in batch.runs:
             bar.begin_experiment(order.experiment)
@@ -122,7 +122,7 @@ def _runs_in(directory: Path) -> tuple[str, list[Path]]:
     return "", [directory]
 
 
-def arguments_of(directory: Path) -> list[str]:
+def replay_arguments(directory: Path) -> list[str]:
     """The arguments of `dynamo chaos` that repeat a run, or a set of experiments.
 
     Raises:
@@ -172,7 +172,7 @@ def _report_again(directory: Path, console: Console) -> Judgement:
 def _report(
     experiment: Experiment, recording: Recording, directory: Path, console: Console
 ) -> Judgement:
-    files.keep(experiment, directory)
+    files.save_copy(experiment, directory)
     judgement = judge_run(experiment, recording)
     if missing_packages():
         export_judgement(judgement, directory)

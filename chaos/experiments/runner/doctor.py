@@ -19,7 +19,7 @@ _NODES: Final = 5
 _LINKS: Final = 60
 
 
-async def examine(say: LinePrinter) -> tuple[Probe, ...]:
+async def check_machine(say: LinePrinter) -> tuple[Probe, ...]:
     """Run all checks. Installs Toxiproxy if it is missing, and reports each step to `say`."""
     return (*_packages(), _ports(), *await _toxiproxy(say))
 

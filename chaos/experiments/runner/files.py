@@ -43,7 +43,7 @@ def saved_copy_path(directory: Path, name: str) -> Path:
     return directory / f"{name}.toml"
 
 
-def keep(experiment: Experiment, directory: Path) -> None:
+def save_copy(experiment: Experiment, directory: Path) -> None:
     """Save a user's experiment file with its run, so `report` and `replay` need no original."""
     if isinstance(experiment, FileExperiment) and experiment.path:
         write_file(saved_copy_path(directory, experiment.name), experiment.text.encode())

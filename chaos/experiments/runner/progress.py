@@ -13,7 +13,7 @@ from chaos.experiments.trial.plan import TrialPlan
 _TICK_S = 0.2
 
 
-class Bar:
+class ProgressBar:
     """Estimates progress from how long the trials usually take."""
 
     def __init__(self, console: Console) -> None:

@@ -34,7 +34,7 @@ from chaos.errors import ClusterError, LabError, NodeLost
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.trial import self_checks
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.deployments.deployment import Deployment, Wiring
+from chaos.experiments.trial.deployments.deployment import ClusterOverrides, Deployment
 from chaos.experiments.trial.deployments.dynamo_nodes import CLUSTER, NODE
 from chaos.experiments.trial.deployments.startup import DEPLOYMENTS, run_deployment
 from chaos.experiments.trial.plan import TrialPlan
@@ -86,7 +86,7 @@ class RunRequest:
     cuts: tuple[str, ...]
     command: str
     directory: Path
-    wiring: Wiring
+    wiring: ClusterOverrides
 
     def plans(self) -> tuple[TrialPlan, ...]:
         return self.experiment.plan_trials(self.cuts, self.seed)
@@ -141,7 +141,7 @@ def begin_run(order: RunRequest, versions: Mapping[str, str], *, simulated: bool
 @asynccontextmanager
 async def _opened(
     api: ToxiproxyClient,
-    wiring: Wiring,
+    wiring: ClusterOverrides,
     plan: TrialPlan,
     directory: Path,
     clock_s: Callable[[], float],
@@ -207,7 +207,7 @@ async def perform_trial(
             cut_short = await _performed(order.experiment, stage, probes)
             died = await _died(stage)
             if stage.serving == stage.members:
-                await stage.converge()
+                await stage.wait_until_converged()
             else:
                 stage.mark("quiet")
         await _last_look(sampler, stage.serving)

@@ -17,7 +17,7 @@ from chaos.experiments.runner.real_run import (
     begin_run,
     perform_trial,
 )
-from chaos.experiments.trial.deployments.deployment import Wiring
+from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.experiments.trial.deployments.simulated import SimulatedNodes, find_missing_feature
 from chaos.experiments.trial.deployments.startup import run_deployment
 from chaos.experiments.trial.plan import TrialPlan
@@ -27,7 +27,7 @@ from dynamo.process.installation import command_for_extra
 
 def require_simulable(order: RunRequest) -> None:
     """Raise `SettingError` if the run needs something that the simulation does not have."""
-    if order.wiring != Wiring():
+    if order.wiring != ClusterOverrides():
         raise SettingError(
             "--secure, --node-command and --bypass need real nodes; leave them out, or --simulated"
         )

@@ -1,11 +1,11 @@
 """The interface of an experiment's script: load, faults, waits and progress messages.
 
-    async with stage.load(*traffics):
-        await stage.last(3, "all is well")
+    async with stage.run_load(*traffics):
+        await stage.run_for(3, "all is well")
         async with stage.inject(Fault.parse("split n1,n2")):
             await stage.wait_until_noticed()
-            await stage.last(8, "the two halves do not hear each other")
-        await stage.last(3, "healed")
+            await stage.run_for(8, "the two halves do not hear each other")
+        await stage.run_for(3, "healed")
 
 Faults and changes of the members are in `nemesis.py`.
 """
@@ -31,7 +31,7 @@ from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.observer import ObjectKey
 from chaos.errors import ClusterError
 from chaos.experiments.trial.deployments.deployment import Deployment
-from chaos.experiments.trial.load import Load, Stream
+from chaos.experiments.trial.load import LoadGenerator, RequestStream
 from chaos.experiments.trial.nemesis import Nemesis
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.experiments.trial.sampling import WATCHED_KEYS_LIGHT, WATCHED_MAX, Sampler
@@ -99,7 +99,7 @@ class TrialContext(Nemesis):
         self._modes: dict[ObjectKey, ConsistencyMode] = {}
         self.say = say
 
-    async def last(self, seconds: float, saying: str) -> None:
+    async def run_for(self, seconds: float, saying: str) -> None:
         """Show a progress message, and wait."""
         self.say(saying)
         await asyncio.sleep(seconds)
@@ -144,7 +144,7 @@ class TrialContext(Nemesis):
             except DynamoError as error:
                 raise ClusterError(f"database {database} refuses {properties}: {error}") from error
 
-    async def moved(self) -> None:
+    async def wait_until_moved(self) -> None:
         """After a change of the members: wait until nothing moves, and locate all objects anew."""
         self.say("waiting until no partition moves")
         if await self.deployment.wait_for_moves(self.plan.convergence_s_max):
@@ -163,13 +163,13 @@ class TrialContext(Nemesis):
         self.placements.update(zip(places, placements, strict=True))
 
     @asynccontextmanager
-    async def load(self, *traffics: Traffic) -> AsyncIterator[Load]:
+    async def run_load(self, *traffics: Traffic) -> AsyncIterator[LoadGenerator]:
         """Run a load during the block. New workloads are prepared first."""
         unknown = [t.workload for t in traffics if not self.placements.keys() >= _places(t)]
         if unknown:
             await self.prepare(*unknown)
         streams = [
-            Stream(
+            RequestStream(
                 workload=traffic.workload,
                 client=self.clients[name],
                 rate_hz=traffic.rate_hz / len(names),
@@ -182,7 +182,7 @@ class TrialContext(Nemesis):
             for name in names
         ]
         self.mark("warm")
-        load = Load(streams, self.history, self.rng, is_paused=lambda: self.pauses > 0)
+        load = LoadGenerator(streams, self.history, self.rng, is_paused=lambda: self.pauses > 0)
         try:
             async with load.running():
                 yield load
@@ -192,7 +192,7 @@ class TrialContext(Nemesis):
             self.count("arrivals whose turn never came", load.overdue)
             self.figures[LATE] = max(self.figures.get(LATE, 0.0), load.late_s_max)
 
-    async def differing(self) -> int:
+    async def count_differing(self) -> int:
         """How many objects differ between their primaries.
 
         Raises:
@@ -257,7 +257,7 @@ class TrialContext(Nemesis):
         await asyncio.sleep(_ACT_S)
         self.mark("settled")
 
-    async def converge(self) -> None:
+    async def wait_until_converged(self) -> None:
         """Wait, without load, until all replicas are equal and no hint or orphan is left."""
         self.mark("quiet")
         self.say("waiting until all replicas are equal")

@@ -34,7 +34,7 @@ _SEED_BITS: Final = 64
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stream:
+class RequestStream:
     """The request schedule of one client. At each scheduled time (an arrival), it takes a step.
 
     Attributes:
@@ -43,7 +43,7 @@ class Stream:
         rate_hz: arrivals per second.
         sequential: each step waits until the previous step has finished.
         at_random: arrivals are a Poisson process, instead of evenly spaced.
-        seed: seeds the stream's random choices; if empty, `Load` draws a seed.
+        seed: seeds the stream's random choices; if empty, `LoadGenerator` draws a seed.
     """
 
     workload: Workload
@@ -54,7 +54,7 @@ class Stream:
     seed: str = ""
 
 
-class Load:
+class LoadGenerator:
     """Streams that run side by side, once.
 
     Attributes:
@@ -67,7 +67,7 @@ class Load:
 
     def __init__(
         self,
-        streams: Sequence[Stream],
+        streams: Sequence[RequestStream],
         history: RequestLog,
         rng: Random,
         *,
@@ -131,12 +131,12 @@ class Load:
             yield self
             self.stop()
 
-    def _plan(self, stream: Stream, rng: Random) -> Iterator[float]:
+    def _plan(self, stream: RequestStream, rng: Random) -> Iterator[float]:
         begun_s = self._clock_s()
         arrivals = poisson_arrivals if stream.at_random else even_arrivals
         return (begun_s + at_s for at_s in arrivals(stream.rate_hz, rng))
 
-    async def _one_by_one(self, stream: Stream, plan: Iterator[float], rng: Random) -> None:
+    async def _one_by_one(self, stream: RequestStream, plan: Iterator[float], rng: Random) -> None:
         free_s = 0.0
         for due_s in plan:
             if not await self._is_due(due_s):
@@ -151,7 +151,7 @@ class Load:
             free_s = self._clock_s()
 
     async def _all_at_once(
-        self, stream: Stream, plan: Iterator[float], rng: Random, group: asyncio.TaskGroup
+        self, stream: RequestStream, plan: Iterator[float], rng: Random, group: asyncio.TaskGroup
     ) -> None:
         lanes = self._lanes[stream.client.name]
         for due_s in plan:
@@ -177,7 +177,7 @@ class Load:
         return late_s
 
     async def _step(
-        self, stream: Stream, lanes: "_Lanes", lane: int, rng: Random, intended_s: float
+        self, stream: RequestStream, lanes: "_Lanes", lane: int, rng: Random, intended_s: float
     ) -> None:
         try:
             await stream.workload.run_step(lanes[lane], rng, intended_s)
@@ -193,7 +193,7 @@ class Load:
             return not self._stopped.is_set()  # both may come in one turn of the loop
         return False
 
-    def _give_up(self, stream: Stream, due_s: float) -> None:
+    def _give_up(self, stream: RequestStream, due_s: float) -> None:
         """Record an arrival that could not be sent, as a failed read without a key."""
         self.never_sent += 1
         asked = self._history.invoke(
@@ -232,7 +232,7 @@ def _own(rng: Random) -> Random:
     return Random(rng.getrandbits(_SEED_BITS))
 
 
-def _check(streams: Sequence[Stream]) -> None:
+def _check(streams: Sequence[RequestStream]) -> None:
     seen = set[tuple[str, str]]()
     for stream in streams:
         if not stream.rate_hz > 0:

@@ -13,7 +13,7 @@ from chaos.experiments.trial.fault_log import FaultLog
 from chaos.experiments.trial.plan import MembershipChange
 from chaos.experiments.trial.sampling import Sampler
 from chaos.faults.fault import Fault
-from chaos.faults.kinds import KINDS, Scope
+from chaos.faults.kinds import KINDS, FaultScope
 from chaos.faults.schedule import KillTrigger
 from chaos.workloads.clients.lab_client import RequestLog
 from dynamo.client.client import Client
@@ -149,7 +149,9 @@ class Nemesis:
 
     async def _begin_part(self, faults: Sequence[Fault], trigger: KillTrigger) -> _Injection:
         first, keys = faults[0], [object() for _ in faults]
-        has_come = first.scope is Scope.PROCESS and await self._wait_for(trigger, first.nodes[0])
+        has_come = first.scope is FaultScope.PROCESS and await self._wait_for(
+            trigger, first.nodes[0]
+        )
         self.expected_errors.update(_EXPECTED_ERRORS.get(first.kind, ()))
         for fault, key in zip(faults, keys, strict=True):
             self.cluster.begin(fault, key)
@@ -162,7 +164,7 @@ class Nemesis:
 
     async def _end(self, injection: _Injection) -> None:
         faults, keys, number = injection
-        if _restarts_nodes(faults[0]) and faults[0].scope is not Scope.PROCESS:
+        if _restarts_nodes(faults[0]) and faults[0].scope is not FaultScope.PROCESS:
             await self._sampler.take_sample()
         for key in keys:
             self.cluster.faults.undo(key)
@@ -183,7 +185,7 @@ class Nemesis:
         """Recordings name the directions of a cut, and the links of other faults of links."""
         nodes, clients = self.cluster.nodes, self.cluster.clients
         directions = {one for fault in faults for one in fault.directions(nodes, clients)}
-        if faults[0].scope is Scope.TRAFFIC:
+        if faults[0].scope is FaultScope.TRAFFIC:
             links = {link for one in directions for link, _ in one.streams if link.target in nodes}
             return [str(link) for link in sorted(links)]
         return [str(one) for one in sorted(directions)] or list(faults[0].nodes)

@@ -7,7 +7,7 @@ from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import StoreKind
-from chaos.faults.kinds import Scope
+from chaos.faults.kinds import FaultScope
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.workload import Workload
 
@@ -147,11 +147,13 @@ class TrialPlan:
     parameters: Mapping[str, object] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        kinds = {str(one.fault.cut_kind) for one in self.faults if one.fault.scope is Scope.CUT}
+        kinds = {
+            str(one.fault.cut_kind) for one in self.faults if one.fault.scope is FaultScope.CUT
+        }
         ends_s = [each.until_s + NOTICED_S * each.after_detection for each in self.faults]
         follows = {
             "modes": tuple(dict.fromkeys(flow.mode for flow in self.load)),
-            "clients": crew(self.sides or {"all": self.nodes}),
+            "clients": clients_for_sides(self.sides or {"all": self.nodes}),
             "cut": kinds.pop() if len(kinds) == 1 else "",
             "expected_s": self.calm_s + max(ends_s, default=0) + self.after_s + AROUND_S,
         }
@@ -165,7 +167,7 @@ class TrialPlan:
         return 0 if self.change is None else len(self.change.join) + len(self.change.replace)
 
 
-def crew(
+def clients_for_sides(
     sides: Mapping[str, Sequence[str]], *, each: int = 1, roaming: int = 0
 ) -> tuple[ClientPlan, ...]:
     """`each` clients for each node, who ask any node of their side, and `roaming` who ask all."""
@@ -182,7 +184,7 @@ def crew(
     return (*pinned, *free)
 
 
-def in_each(
+def load_per_mode(
     modes: Iterable[ConsistencyMode],
     workload: Callable[..., Workload],
     rate_hz: float,

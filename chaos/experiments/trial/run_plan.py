@@ -25,7 +25,7 @@ async def _nothing(_: Fault) -> None:
     """Nothing is done."""
 
 
-def traffics_of(plan: TrialPlan) -> list[Traffic]:
+def make_traffics(plan: TrialPlan) -> list[Traffic]:
     """A plan's load, with new workloads."""
     return [
         Traffic(
@@ -35,24 +35,24 @@ def traffics_of(plan: TrialPlan) -> list[Traffic]:
     ]
 
 
-async def play(stage: TrialContext, *, then: Then = _nothing) -> None:
+async def run_plan(stage: TrialContext, *, then: Then = _nothing) -> None:
     """Carry out a trial that has no script. `then` is awaited after each fault has begun."""
     plan = stage.plan
-    traffics = traffics_of(plan)
+    traffics = make_traffics(plan)
     once = [each.workload for each in traffics if isinstance(each.workload, WriteOnce)]
-    async with stage.load(*traffics), task_group() as beside:
+    async with stage.run_load(*traffics), task_group() as beside:
         counting = beside.create_task(_keep_counting(stage, once))
-        await stage.last(plan.calm_s, "all is well")
+        await stage.run_for(plan.calm_s, "all is well")
         if plan.change is not None:
             await _count(stage, once, _OLDEST)
             if plan.change.is_first:
                 await stage.change_members(plan.change)
         await _run_schedule(stage, then)
         if plan.change is not None:
-            await stage.moved()
+            await stage.wait_until_moved()
             await _count(stage, once, _OLDEST)
         if plan.faults:
-            await stage.last(plan.after_s, "all is mended")
+            await stage.run_for(plan.after_s, "all is mended")
         counting.cancel()
 
 
@@ -104,7 +104,7 @@ async def _run_schedule(stage: TrialContext, then: Then) -> None:
 async def _pause_load(stage: TrialContext, at_s: float, lasts_s: float) -> None:
     await asyncio.sleep(at_s)
     with stage.pause_load():
-        await stage.last(lasts_s, "the load pauses")
+        await stage.run_for(lasts_s, "the load pauses")
 
 
 async def _run_step(
@@ -132,4 +132,4 @@ async def _run_step(
             await stage.wait_until_noticed()
         if change is not None and not change.is_first and stage.plan.faults[0] in step:
             await stage.change_members(change)
-        await stage.last(first.lasts_s, description)
+        await stage.run_for(first.lasts_s, description)

@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 
 from chaos.errors import SettingError
 from chaos.faults.fault import Fault, parse_groups
-from chaos.faults.kinds import Scope, kinds_in
+from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.methods import FaultMethods
 from chaos.faults.schedule import ScheduledFault
 from chaos.simulation import front_ends
@@ -47,7 +47,7 @@ class SimulatedFault:
         """Never called, but `with` needs it to exist before `__enter__` can raise its error."""
 
 
-class Injector:
+class FaultInjector:
     """Begins and ends the scheduled faults of a run, as the test sends its requests.
 
     Attributes:
@@ -141,7 +141,7 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
     """
 
     def __init__(
-        self, world: World, app: Application, timeline: FaultTimeline, injector: Injector
+        self, world: World, app: Application, timeline: FaultTimeline, injector: FaultInjector
     ) -> None:
         self.nodes: list[str] = list(world.names)
         self._app, self._timeline, self._injector = app, timeline, injector
@@ -220,7 +220,7 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
     def start(self, nodes: str = "") -> Awaitable[None]:
         """Restart or resume these nodes, or all."""
         self._timeline.cluster.faults.end(
-            kinds_in(Scope.PROCESS), self._named(nodes) if nodes else None
+            kinds_in(FaultScope.PROCESS), self._named(nodes) if nodes else None
         )
         return asyncio.create_task(self._timeline.wait_for_handoff())
 

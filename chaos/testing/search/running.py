@@ -18,12 +18,12 @@ from chaos.simulation.application import CLIENT, application
 from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.io_guard import RealIoError
 from chaos.simulation.loop import SimulationStuck, VirtualLoop, simulate
-from chaos.simulation.patched_stdlib import replaced
+from chaos.simulation.patched_stdlib import replace_attribute
 from chaos.simulation.process import process_of
 from chaos.simulation.requests import RequestLog
-from chaos.simulation.world import Options, World, unhurried
+from chaos.simulation.world import Options, World, with_slow_heartbeats
 from chaos.testing.search.cases import Case, Run
-from chaos.testing.search.fixture import Injector, SimulationFixture
+from chaos.testing.search.fixture import FaultInjector, SimulationFixture
 from chaos.testing.search.timeline import FaultTimeline
 
 Test = Callable[[SimulationFixture], Awaitable[object]]
@@ -66,7 +66,7 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
     """
     loops: list[VirtualLoop] = []
     interruptions: list[BaseException] = []
-    options = unhurried(Options(nodes=nodes, seeds=nodes, partitions=_PARTITIONS))
+    options = with_slow_heartbeats(Options(nodes=nodes, seeds=nodes, partitions=_PARTITIONS))
 
     def on_loop_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
@@ -103,7 +103,7 @@ async def _run_in(world: World, test: Test, case: Case, timeout_s: float) -> Run
     began_s, error = world.loop.time(), None
     log = RequestLog(world)
     timeline = FaultTimeline(SimulatedCluster(world, [CLIENT]), world.loop.time)
-    injector = Injector(timeline, log, case.faults)
+    injector = FaultInjector(timeline, log, case.faults)
     with application(world) as app:
         app.watch = log.watch
         limit = asyncio.timeout(timeout_s)
@@ -158,8 +158,8 @@ def _raise_unretrieved_errors(world: World) -> Iterator[None]:
         report(context)
 
     with (
-        replaced(loop, "create_task", create_task),
-        replaced(loop, "call_exception_handler", on_loop_exception),
+        replace_attribute(loop, "create_task", create_task),
+        replace_attribute(loop, "call_exception_handler", on_loop_exception),
     ):
         yield
     errors += [task.exception() for task in tasks if task._log_traceback]

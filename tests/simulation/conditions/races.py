@@ -121,10 +121,10 @@ class RaceClients(FeatureClients):
         return (
             all(one.changed_s <= since_s - SETTLED_S for one in (*world.machines.values(), *links))
             and not any(link.cut for link in links)
-            and all(one.serving and not (one.frozen or one.is_sick) for one in running)
+            and all(one.serving and not (one.is_paused or one.is_sick) for one in running)
             and all(one.lost_s <= since_s - REFILLED_S for one in running)
             and all(
-                (world.thinks(one.name, other.name) == "up") == bool(other.node)
+                (world.peer_status(one.name, other.name) == "up") == bool(other.node)
                 for one in running
                 for other in machines
             )

@@ -86,7 +86,7 @@ def append_amid_kills(seed):
         kills.cancel()
         with suppress(asyncio.CancelledError):
             await kills
-        await world.calm()
+        await world.heal_all()
         return (await buckets[0].get("k")).value
 
     return with_buckets(seed, 4, "consistent", program), done, unknown

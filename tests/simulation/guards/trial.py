@@ -52,7 +52,7 @@ async def _run(world, plan):
             await client.prepare()
         faults = asyncio.create_task(triggers.run())
         await asyncio.gather(faults, *(client.run(faults.done) for client in clients))
-        await world.calm()
+        await world.heal_all()
         await until(lambda: _is_repaired(world), within_s=PROBATION_S_MAX + 60, every_s=1)
         await asyncio.sleep(SETTLED_S)
         for client in clients:

@@ -30,9 +30,9 @@ class ClusterEvents:
         await until(lambda: all(node.serving for node in world.running()), within_s=30)
 
     async def freeze(self):
-        self._world.freeze(name := self._rng.choice(self._world.names))
+        self._world.pause(name := self._rng.choice(self._world.names))
         await asyncio.sleep(self._rng.choice([0.05, 0.5, 2.5]))
-        self._world.thaw(name)
+        self._world.resume(name)
 
     async def cut(self):
         self.cut_one_link()
@@ -86,4 +86,4 @@ class ClusterEvents:
         else:
             with suppress(DynamoError):  # these weights may change nothing
                 await changed(world, Changes(weight={n: rng.randint(1, 5) for n in world.names}))
-        await until(lambda: not world.unwell(), within_s=120, every_s=0.05)
+        await until(lambda: not world.disagreements(), within_s=120, every_s=0.05)

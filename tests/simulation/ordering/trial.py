@@ -164,7 +164,9 @@ class OrderingTrial:
         world, keys = self.world, [key.key for key in self._all_keys]
         world.network.heal_all()
         await asyncio.sleep(0.5)  # for slow messages
-        await until(lambda: not unsettled(world, keys) + world.unwell(), within_s=120, every_s=0.25)
+        await until(
+            lambda: not unsettled(world, keys) + world.disagreements(), within_s=120, every_s=0.25
+        )
 
     def _note_reply(self, invocation, _began_s, error):
         if not (error and self._is_set_beside_leap(invocation)):

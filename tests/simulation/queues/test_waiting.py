@@ -116,10 +116,10 @@ def test_the_waiter_of_a_paused_node_holds_up_nobody_and_goes_on_afterwards():
     async def _(world, *nodes):
         paused = without_copy(world, nodes)
         older, younger = await waiting(world, paused), await waiting(world, nodes[2])
-        world.freeze(paused)
+        world.pause(paused)
         assert await is_served(world, younger, nodes[0], within_s=1.5)
         await asyncio.sleep(2 * LEASE_S)
-        world.thaw(paused)
+        world.resume(paused)
         await world.all_well()
         assert await is_served(world, older, nodes[0], within_s=3)
 

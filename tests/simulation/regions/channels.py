@@ -39,7 +39,7 @@ class ChannelClients:
         while self._globe.loop.time() < until_s:
             await asyncio.sleep(self._rng.expovariate(4.0))
             world = self._rng.choice([*self._globe.worlds.values()])
-            if not world.machines[node := self._rng.choice(world.names)].frozen:
+            if not world.machines[node := self._rng.choice(world.names)].is_paused:
                 with suppress(ProcessDied):
                     await self._publish(node)
 

@@ -78,7 +78,7 @@ class Clients:
         while self._now_s() < until_s:
             await asyncio.sleep(rng.expovariate(4))
             serving = [
-                name for name, one in world.machines.items() if one.serving and not one.frozen
+                name for name, one in world.machines.items() if one.serving and not one.is_paused
             ]
             if not serving:
                 continue

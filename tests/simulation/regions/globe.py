@@ -146,7 +146,7 @@ class Globe:
         """Run an operator's command at the first node of a region that serves."""
         world = self.worlds[name]
         at = next(
-            (one.name for one in world.machines.values() if one.serving and not one.frozen), None
+            (one.name for one in world.machines.values() if one.serving and not one.is_paused), None
         )
         return await world.ask(at or world.names[0], lambda api: command(api.regions))
 

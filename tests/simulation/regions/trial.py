@@ -95,9 +95,9 @@ class Troubles:
 
     async def freeze(self, one, _other):
         world, name = self._globe.worlds[one], self._machine(one)
-        world.freeze(name)
+        world.pause(name)
         await self._last()
-        world.thaw(name)
+        world.resume(name)
 
     async def split(self, one, _other):
         name, mode, network = self._machine(one), self._rng.choice([*Cut]), self._globe.network
@@ -257,7 +257,7 @@ async def _calm(globe, troubles):
         for _ in range(120):  # a node that leaves is switched off meanwhile
             await asyncio.sleep(0.5)
             await world.supervise()
-            if not world.unwell():
+            if not world.disagreements():
                 break
         await world.all_well()
     await troubles.remove_lost()

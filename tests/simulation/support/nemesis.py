@@ -234,7 +234,7 @@ class Nemesis:
     async def _restart(self, rng: random.Random, lasts_s: float) -> bool:
         """As in a rolling restart: only while all is well, and after the requests under way."""
         world = self._world
-        if world.unwell() or not all(world.machines[name].serving for name in world.names):
+        if world.disagreements() or not all(world.machines[name].serving for name in world.names):
             return False
         machine = world.machines[rng.choice(world.names)]
         world.note_fault(machine.name, f"{machine.name} drains")
@@ -271,13 +271,13 @@ class Nemesis:
     ) -> bool:
         """A process stands still."""
         machine = machine or self._running(rng)
-        if machine is None or machine.frozen:
+        if machine is None or machine.is_paused:
             return False
         process = machine.process
-        self._world.freeze(machine.name)
+        self._world.pause(machine.name)
         await asyncio.sleep(lasts_s)
         if machine.process is process:
-            self._world.thaw(machine.name)
+            self._world.resume(machine.name)
         return True
 
     async def _turn_clock(self, rng: random.Random, lasts_s: float) -> bool:
@@ -296,18 +296,18 @@ class Nemesis:
     async def _suspend(self, rng: random.Random, lasts_s: float) -> bool:
         """All machines sleep, or one. Monotonic clocks stand still meanwhile."""
         world, machine = self._world, self._running(rng)
-        if machine is None or machine.frozen or rng.random() < 0.5:
+        if machine is None or machine.is_paused or rng.random() < 0.5:
             world.suspend_all(rng.choice([3.0, 30.0, 8 * 3600.0]))
             return True
         process, lasts_s = machine.process, max(lasts_s, 1.5)
         self._note(f"{machine.name} is suspended")
-        world.freeze(machine.name)
-        while machine.frozen and lasts_s > 0:  # another trouble may end it early
+        world.pause(machine.name)
+        while machine.is_paused and lasts_s > 0:  # another trouble may end it early
             await asyncio.sleep(0.05)
             lasts_s -= 0.05
-            machine.slept_s += 0.05 * machine.frozen
+            machine.slept_s += 0.05 * machine.is_paused
         if machine.process is process:
-            world.thaw(machine.name)
+            world.resume(machine.name)
         return True
 
     # -- disks -------------------------------------------------------------------------------------
@@ -326,7 +326,7 @@ class Nemesis:
     async def _fail_flush(self, rng: random.Random, lasts_s: float) -> bool:
         """A flush fails: the node must stop by itself, and is started again by its supervisor."""
         machine = self._running(rng)
-        if machine is None or machine.frozen:
+        if machine is None or machine.is_paused:
             return False
         process, engine = machine.process, machine.engine
         assert engine is not None

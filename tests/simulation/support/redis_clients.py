@@ -385,15 +385,15 @@ class RedisClients:
         if not (owners := self._primaries(Key(*DATABASES[0], name.encode()))):
             return
         machine = world.machines[rng.choice([owners[0], owners[0], *owners])]
-        if (process := machine.process) is None or machine.frozen:
+        if (process := machine.process) is None or machine.is_paused:
             return
         self.counts["pauses in commands"] += 1
-        world.freeze(machine.name)
+        world.pause(machine.name)
         await asyncio.sleep(rng.uniform(0.3, 3.0))
         meanwhile = asyncio.create_task(step())
         await asyncio.wait([meanwhile], timeout=0.3)
         if machine.process is process:
-            world.thaw(machine.name)
+            world.resume(machine.name)
         await asyncio.sleep(0.1)
         await asyncio.gather(meanwhile, step())
 
@@ -479,12 +479,12 @@ class RedisClients:
             asyncio.create_task(self._change(key, owners[0])),
         )
         await asyncio.sleep(rng.choice([0.0001, 10 ** rng.uniform(-4, -1.3)]))
-        if (process := machine.process) is not None and not machine.frozen:
-            world.freeze(machine.name)
+        if (process := machine.process) is not None and not machine.is_paused:
+            world.pause(machine.name)
             await asyncio.sleep(rng.uniform(1.0, 3.0))
             await self._change(key, owners[1])
             if machine.process is process:
-                world.thaw(machine.name)
+                world.resume(machine.name)
         await asking
         await asyncio.sleep(0.1)
         await self._read(key)

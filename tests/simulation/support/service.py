@@ -105,7 +105,7 @@ class Service:
             one.name
             for one in machines
             if not one.serving
-            or one.frozen
+            or one.is_paused
             or one.is_sick
             or one.disk.full
             or one.lost_s > now_s - REFILLED_S

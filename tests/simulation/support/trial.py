@@ -254,7 +254,7 @@ def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
     for key in keys:
         by_n.setdefault(_n_of(world, plan, key), []).append(key)
     return (
-        world.unwell()
+        world.disagreements()
         + [
             text
             for look in (unsettled, misplaced, wrong_trees)

@@ -269,6 +269,6 @@ class Client:
                 return await work
         except TimeoutError:
             machine = self._world.machines[node]
-            if not machine.frozen and machine.thawed_s < begun_s:
+            if not machine.is_paused and machine.thawed_s < begun_s:
                 self._judge.violated("deadline", "*", f"{node} did not answer {self._name} in time")
             raise

@@ -229,7 +229,7 @@ class Cluster:
         return self.link_bytes
 
     async def wait_for_checkpoint(self, node: str, within_s: float) -> bool:
-        return await disks.store_written(self.nodes[node], within_s)
+        return await disks.wait_for_store_write(self.nodes[node], within_s)
 
     def divided(self, *sides: str) -> None:
         """Have the nodes take those of their side for up, and no others."""

@@ -13,7 +13,7 @@ from chaos.faults.links import (
     ChangeToxic,
     CutKind,
     Direction,
-    Enable,
+    EnableProxy,
     Link,
     LinkEffect,
     LinkState,
@@ -21,23 +21,23 @@ from chaos.faults.links import (
     Step,
     Stream,
     Toxic,
-    after,
     bandwidth,
     cut,
-    disturb,
     latency,
     limit_data,
     majorities_ring,
     one_way,
-    opened,
-    preferred,
+    opened_stall,
+    preferred_cut,
     reset_peer,
     slicer,
     split,
     state,
-    steps,
+    state_after,
+    steps_towards,
     timeout,
-    unanswered,
+    unanswered_pairs,
+    uniform_toxics_effect,
 )
 from tests.unit.chaos.directions import between, bridge, isolate, replies_only, requests_only
 
@@ -137,14 +137,14 @@ def test_refusing_closes_the_links_that_the_sources_dial() -> None:
 def test_who_asks_needs_the_way_there_for_the_request_and_the_way_back_for_the_reply() -> None:
     ways = one_way(["n1"], ["n2"])
     for kind in (CutKind.DROP, CutKind.STALL):
-        assert unanswered(ways, kind) == {("n1", "n2"), ("n2", "n1")}
-        assert unanswered(requests_only(ways), kind) == {("n1", "n2")}
-        assert unanswered(replies_only(ways), kind) == {("n2", "n1")}
+        assert unanswered_pairs(ways, kind) == {("n1", "n2"), ("n2", "n1")}
+        assert unanswered_pairs(requests_only(ways), kind) == {("n1", "n2")}
+        assert unanswered_pairs(replies_only(ways), kind) == {("n2", "n1")}
 
 
 def test_who_is_not_refused_is_answered() -> None:
-    assert unanswered(one_way(["n1"], ["n2"]), CutKind.REFUSE) == {("n1", "n2")}
-    assert unanswered(between("n1", "n2"), CutKind.REFUSE) == {("n1", "n2"), ("n2", "n1")}
+    assert unanswered_pairs(one_way(["n1"], ["n2"]), CutKind.REFUSE) == {("n1", "n2")}
+    assert unanswered_pairs(between("n1", "n2"), CutKind.REFUSE) == {("n1", "n2"), ("n2", "n1")}
 
 
 def test_replies_alone_cannot_be_refused() -> None:
@@ -206,7 +206,7 @@ def test_healing_one_of_two_overlapping_cuts_keeps_the_other() -> None:
 
 
 def test_a_latency_stands_beside_a_cut() -> None:
-    slow = disturb("wan", LINKS, [latency(UP, 5)])
+    slow = uniform_toxics_effect("wan", LINKS, [latency(UP, 5)])
     cut_off = cut(between("n1", "n2"), CutKind.STALL, LINKS)
     toxics = state(Link("n1", "n2"), [slow, cut_off]).toxics
     assert set(toxics) == {"wan.latency_upstream", "stall_upstream", "stall_downstream"}
@@ -227,30 +227,33 @@ def with_toxics(**toxics: Toxic) -> LinkState:
 
 def test_nothing_is_done_where_nothing_changes() -> None:
     same = with_toxics(wan=SLOW)
-    assert steps(same, same) == ()
+    assert steps_towards(same, same) == ()
 
 
 def test_a_link_is_closed_first_and_opened_last() -> None:
     refused = LinkState(enabled=False)
-    assert steps(with_toxics(wan=SLOW), refused) == (Enable(False), RemoveToxic("wan"))
-    assert steps(refused, with_toxics(wan=SLOW)) == (AddToxic("wan", SLOW), Enable(True))
+    assert steps_towards(with_toxics(wan=SLOW), refused) == (EnableProxy(False), RemoveToxic("wan"))
+    assert steps_towards(refused, with_toxics(wan=SLOW)) == (
+        AddToxic("wan", SLOW),
+        EnableProxy(True),
+    )
 
 
 def test_a_toxic_with_other_attributes_is_changed_in_place() -> None:
-    assert steps(with_toxics(wan=SLOW), with_toxics(wan=latency(UP, 9))) == (
+    assert steps_towards(with_toxics(wan=SLOW), with_toxics(wan=latency(UP, 9))) == (
         ChangeToxic("wan", latency(UP, 9)),
     )
 
 
 def test_a_toxic_of_another_kind_takes_its_place() -> None:
-    assert steps(with_toxics(wan=SLOW), with_toxics(wan=latency(DOWN, 5))) == (
+    assert steps_towards(with_toxics(wan=SLOW), with_toxics(wan=latency(DOWN, 5))) == (
         RemoveToxic("wan"),
         AddToxic("wan", latency(DOWN, 5)),
     )
 
 
 def test_a_stall_is_the_last_of_its_chain() -> None:
-    assert steps(LinkState(), with_toxics(stall=STALL, wan=SLOW)) == (
+    assert steps_towards(LinkState(), with_toxics(stall=STALL, wan=SLOW)) == (
         AddToxic("wan", SLOW),
         AddToxic("stall", STALL),
     )
@@ -259,15 +262,15 @@ def test_a_stall_is_the_last_of_its_chain() -> None:
 def test_while_a_stall_lasts_nothing_else_on_its_stream_is_touched() -> None:
     stalled = with_toxics(wan=SLOW, stall=STALL)
     wanted = with_toxics(stall=STALL, other=latency(UP, 9), back=latency(DOWN, 9))
-    assert steps(stalled, wanted) == (AddToxic("back", latency(DOWN, 9)),)
+    assert steps_towards(stalled, wanted) == (AddToxic("back", latency(DOWN, 9)),)
 
 
 def test_a_stall_is_opened_before_it_is_removed() -> None:
     stalled = with_toxics(wan=SLOW, stall=STALL)
-    first = steps(stalled, LinkState())
-    assert first == (ChangeToxic("stall", opened(STALL)),)
-    assert opened(STALL).attributes == {"latency": 0, "jitter": 0}
-    assert set(steps(after(stalled, first), LinkState())) == {
+    first = steps_towards(stalled, LinkState())
+    assert first == (ChangeToxic("stall", opened_stall(STALL)),)
+    assert opened_stall(STALL).attributes == {"latency": 0, "jitter": 0}
+    assert set(steps_towards(state_after(stalled, first), LinkState())) == {
         RemoveToxic("wan"),
         RemoveToxic("stall"),
     }
@@ -275,13 +278,13 @@ def test_a_stall_is_opened_before_it_is_removed() -> None:
 
 def test_what_waited_is_dropped_where_a_drop_outlasts_the_stall() -> None:
     stalled = with_toxics(stall=STALL)
-    first = steps(stalled, with_toxics(drop=DROP))
-    assert first == (AddToxic("drop", DROP), ChangeToxic("stall", opened(STALL)))
+    first = steps_towards(stalled, with_toxics(drop=DROP))
+    assert first == (AddToxic("drop", DROP), ChangeToxic("stall", opened_stall(STALL)))
 
 
 def test_replies_are_opened_before_requests_and_requests_are_cut_before_replies() -> None:
     both = state(Link("n1", "n2"), [cut(between("n1", "n2"), CutKind.STALL, LINKS)])
-    cutting, healing = steps(LinkState(), both), steps(both, LinkState())
+    cutting, healing = steps_towards(LinkState(), both), steps_towards(both, LinkState())
     assert [step.toxic.stream for step in cutting if isinstance(step, AddToxic)] == [UP, DOWN]
     assert [step.toxic.stream for step in healing if isinstance(step, ChangeToxic)] == [DOWN, UP]
 
@@ -294,7 +297,7 @@ EFFECTS = st.lists(
             st.sampled_from([between("n1", "n2"), requests_only([Direction("n1", "n2")]), ALL]),
         ),
         st.builds(
-            lambda name, ms, stream: disturb(name, LINKS, [latency(stream, ms)]),
+            lambda name, ms, stream: uniform_toxics_effect(name, LINKS, [latency(stream, ms)]),
             st.sampled_from(["a", "b"]),
             st.integers(0, 3),
             st.sampled_from(Stream),
@@ -330,10 +333,10 @@ def test_every_change_gets_there_and_asks_nothing_that_the_server_cannot_take(
     for effects in [*history, []]:
         wanted = state(link, effects)
         for _ in range(4):
-            for step in steps(actual, wanted):
+            for step in steps_towards(actual, wanted):
                 chain = chain_after(chain, step, actual)
-                actual = after(actual, [step])
-        assert steps(actual, wanted) == ()
+                actual = state_after(actual, [step])
+        assert steps_towards(actual, wanted) == ()
         assert actual.enabled == wanted.enabled
         for stream in Stream:
             lasting = {n: t for n, t in wanted.toxics.items() if t.stream is stream}
@@ -357,5 +360,5 @@ def test_partitions_of_drawn_sides_never_cut_within_a_side() -> None:
 
 
 def test_dropped_bytes_are_preferred_where_they_are_asked_for() -> None:
-    assert preferred(("refuse", "drop", "stall")) == "drop"
-    assert preferred(("stall", "refuse")) == "stall"
+    assert preferred_cut(("refuse", "drop", "stall")) == "drop"
+    assert preferred_cut(("stall", "refuse")) == "stall"

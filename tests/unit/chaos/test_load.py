@@ -13,7 +13,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome
 from chaos.checkers.support.arrivals import OVERFULL, even_arrivals, poisson_arrivals
 from chaos.errors import LabError, SettingError
-from chaos.experiments.trial.load import Load, Stream
+from chaos.experiments.trial.load import LoadGenerator, RequestStream
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.workload import Workload
 
@@ -61,14 +61,14 @@ def client(history: RequestLog, name: str = "c1", timeout_s: float = 0.05) -> La
 
 def load(
     history: RequestLog,
-    *streams: Stream,
+    *streams: RequestStream,
     seed: int = 1,
     under_way_max: int = 90,
-) -> Load:
-    return Load(streams, history, Random(seed), under_way_max=under_way_max)
+) -> LoadGenerator:
+    return LoadGenerator(streams, history, Random(seed), under_way_max=under_way_max)
 
 
-async def until_never_sent(running: Load, count: int) -> None:
+async def until_never_sent(running: LoadGenerator, count: int) -> None:
     async with asyncio.timeout(WITHIN_S):
         while running.never_sent < count:  # noqa: ASYNC110 - what is waited for has no event
             await asyncio.sleep(0)
@@ -101,7 +101,9 @@ async def test_arrivals_keep_to_their_plan_while_requests_wait(history: RequestL
         await answered.wait()
 
     steps = Steps(wait)
-    async with load(history, Stream(workload=steps, client=client(history), rate_hz=500)).running():
+    async with load(
+        history, RequestStream(workload=steps, client=client(history), rate_hz=500)
+    ).running():
         await steps.until_begun(10)
         answered.set()
     names = tuple(name for name, _, _ in steps.begun[:10])
@@ -110,7 +112,9 @@ async def test_arrivals_keep_to_their_plan_while_requests_wait(history: RequestL
 
 async def test_a_name_is_free_again_when_its_step_is_over(history: RequestLog) -> None:
     steps = Steps()
-    async with load(history, Stream(workload=steps, client=client(history), rate_hz=500)).running():
+    async with load(
+        history, RequestStream(workload=steps, client=client(history), rate_hz=500)
+    ).running():
         await steps.until_begun(20)
     assert {name for name, _, _ in steps.begun} == {"c1.1"}
 
@@ -129,7 +133,7 @@ async def test_a_sequential_step_waits_for_the_one_before_and_is_due_all_the_sam
     steps = Steps(take_long)
     running = load(
         history,
-        Stream(workload=steps, client=client(history), rate_hz=1000, sequential=True),
+        RequestStream(workload=steps, client=client(history), rate_hz=1000, sequential=True),
     )
     async with running.running():
         await steps.until_begun(8)
@@ -153,7 +157,7 @@ async def test_an_arrival_that_finds_no_room_is_taken_down_as_the_labs_failure(
     steps = Steps(wait)
     running = load(
         history,
-        Stream(workload=steps, client=client(history), rate_hz=500),
+        RequestStream(workload=steps, client=client(history), rate_hz=500),
         under_way_max=3,
     )
     async with running.running():
@@ -181,8 +185,8 @@ async def test_a_client_has_room_for_so_many_steps_in_all_its_streams_together(
     asking = client(history)
     running = load(
         history,
-        Stream(workload=one, client=asking, rate_hz=400),
-        Stream(workload=other, client=asking, rate_hz=400),
+        RequestStream(workload=one, client=asking, rate_hz=400),
+        RequestStream(workload=other, client=asking, rate_hz=400),
         under_way_max=4,
     )
     async with asyncio.timeout(WITHIN_S), running.running():
@@ -199,7 +203,7 @@ async def test_steps_under_way_may_end_when_the_load_is_stopped(history: Request
 
     steps = Steps(wait)
     asking = client(history, timeout_s=WITHIN_S)
-    running = load(history, Stream(workload=steps, client=asking, rate_hz=100))
+    running = load(history, RequestStream(workload=steps, client=asking, rate_hz=100))
     task = asyncio.create_task(running.run())
     await steps.until_begun(3)
     running.stop()
@@ -220,8 +224,8 @@ async def test_what_does_not_end_is_cut_short_when_a_request_had_its_time(
     async with asyncio.timeout(WITHIN_S):
         async with load(
             history,
-            Stream(workload=steps, client=asking, rate_hz=100),
-            Stream(workload=sequential, client=asking, rate_hz=100, sequential=True),
+            RequestStream(workload=steps, client=asking, rate_hz=100),
+            RequestStream(workload=sequential, client=asking, rate_hz=100, sequential=True),
         ).running():
             await steps.until_begun(2)
             await sequential.until_begun(1)
@@ -235,7 +239,7 @@ async def test_an_exception_in_a_step_ends_the_block_and_is_raised(
     async def fail(client: LabClient) -> None:
         raise ZeroDivisionError
 
-    stream = Stream(
+    stream = RequestStream(
         workload=Steps(fail), client=client(history), rate_hz=100, sequential=sequential
     )
 
@@ -251,7 +255,7 @@ async def test_an_exception_in_the_block_ends_the_load_and_is_raised_as_it_is(
     history: RequestLog,
 ) -> None:
     steps = Steps()
-    stream = Stream(workload=steps, client=client(history), rate_hz=100)
+    stream = RequestStream(workload=steps, client=client(history), rate_hz=100)
 
     async def fail() -> None:
         async with load(history, stream).running():
@@ -267,7 +271,9 @@ async def test_a_seed_decides_when_requests_are_due_and_what_they_do(at_random: 
     async def drawn(seed: int) -> list[tuple[float, float]]:
         history = RequestLog(lambda: 0.0)
         steps = Steps()
-        stream = Stream(workload=steps, client=client(history), rate_hz=1000, at_random=at_random)
+        stream = RequestStream(
+            workload=steps, client=client(history), rate_hz=1000, at_random=at_random
+        )
         async with load(history, stream, seed=seed).running():
             await steps.until_begun(10)
         return [(round(at_s, 9), choice) for _, at_s, choice in steps.begun[:10]]
@@ -278,11 +284,11 @@ async def test_a_seed_decides_when_requests_are_due_and_what_they_do(at_random: 
 @pytest.mark.parametrize("rate_hz", [0.0, -1.0, float("nan")])
 async def test_a_rate_that_is_none_is_refused(history: RequestLog, rate_hz: float) -> None:
     with pytest.raises(SettingError):
-        load(history, Stream(workload=Steps(), client=client(history), rate_hz=rate_hz))
+        load(history, RequestStream(workload=Steps(), client=client(history), rate_hz=rate_hz))
 
 
 async def test_a_client_cannot_have_two_streams_of_one_workload(history: RequestLog) -> None:
-    stream = Stream(workload=Steps(), client=client(history), rate_hz=1)
+    stream = RequestStream(workload=Steps(), client=client(history), rate_hz=1)
     with pytest.raises(SettingError, match="c1 has two streams"):
         load(history, stream, stream)
 
@@ -298,7 +304,9 @@ async def test_arrivals_in_a_pause_are_left_out(history, sequential):
         return bool(pauses) and pauses.pop(0)
 
     steps = Steps(note)
-    stream = Stream(workload=steps, client=client(history), rate_hz=1000, sequential=sequential)
-    async with Load([stream], history, Random(1), is_paused=is_paused).running():
+    stream = RequestStream(
+        workload=steps, client=client(history), rate_hz=1000, sequential=sequential
+    )
+    async with LoadGenerator([stream], history, Random(1), is_paused=is_paused).running():
         await steps.until_begun(2)
     assert left[1] == 0

@@ -22,7 +22,7 @@ from chaos.experiments.runner.real_run import (
     _problems,
 )
 from chaos.experiments.trial.context import TrialContext
-from chaos.experiments.trial.deployments.deployment import Wiring
+from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from tests.unit.chaos.stand_ins import NAMES, Cluster, Eyes
 
 
@@ -257,7 +257,7 @@ async def test_a_run_that_is_interrupted_says_what_it_was_and_cannot_be_judged(
         cuts=(),
         command="python -m chaos run baseline --seed 7",
         directory=tmp_path,
-        wiring=Wiring(),
+        wiring=ClusterOverrides(),
     )
     with pytest.raises(ClusterError, match="no cluster"):
         await real_run.run(

@@ -19,8 +19,8 @@ from chaos.experiments.measurements.availability import check_predicted_availabi
 from chaos.experiments.runner import simulated_run
 from chaos.experiments.runner.judging import judge_run
 from chaos.experiments.runner.real_run import RunRequest
-from chaos.experiments.trial.deployments.deployment import Wiring
-from chaos.experiments.trial.plan import TrialPlan, crew, in_each
+from chaos.experiments.trial.deployments.deployment import ClusterOverrides
+from chaos.experiments.trial.plan import TrialPlan, clients_for_sides, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.registers import Registers
@@ -42,7 +42,12 @@ def simulated(plan, directory, *expectations):
             return (replace(plan, light_sampling=True),)
 
     order = RunRequest(
-        experiment=Made(), seed=1, cuts=(), command="", directory=directory, wiring=Wiring()
+        experiment=Made(),
+        seed=1,
+        cuts=(),
+        command="",
+        directory=directory,
+        wiring=ClusterOverrides(),
     )
     simulated_run.require_simulable(order)
     recording = simulated_run.run(order, Silent())
@@ -51,7 +56,7 @@ def simulated(plan, directory, *expectations):
 
 
 def split(*modes):
-    load = [replace(flow, seed="alike") for flow in in_each(modes, Registers, 25, keys=8)]
+    load = [replace(flow, seed="alike") for flow in load_per_mode(modes, Registers, 25, keys=8)]
     return plan_half_split("drop", load, 2.0, calm_s=0.2, after_s=0.2)
 
 
@@ -82,7 +87,7 @@ def test_a_node_that_counts_stand_ins_as_primaries_is_convicted(tmp_path):
 
 @pytest.mark.slow
 def test_every_verb_has_an_effect_that_the_lab_sees(tmp_path):
-    clients = crew(SIDES)
+    clients = clients_for_sides(SIDES)
     words = "clock n1 +30", "lose-replies n2", "delay n3", "pause n4", "kill n5", "cut n1 n2"
     words += "fill-disk n1", "power-cut n2", "ring n1,n2,n3,n4,n5", "reset-links n4", "wipe n3"
     words += ("slow-disk n1,n2",)
@@ -90,7 +95,7 @@ def test_every_verb_has_an_effect_that_the_lab_sees(tmp_path):
         name="all",
         title="all",
         clients=clients,
-        load=in_each([STRICT], Registers, 15, keys=60),
+        load=load_per_mode([STRICT], Registers, 15, keys=60),
         faults=[
             ScheduledFault(Fault.parse(text), at_s=3.5 * number, lasts_s=2)
             for number, text in enumerate(words)

@@ -12,7 +12,7 @@ from chaos.clusters.local import waiting
 from chaos.errors import ClusterError, NodeLost, SettingError
 from chaos.experiments.trial import context
 from chaos.experiments.trial.context import Traffic, TrialContext
-from chaos.experiments.trial.run_plan import play
+from chaos.experiments.trial.run_plan import run_plan
 from chaos.experiments.trial.sampling import WATCHED_MAX
 from chaos.faults.fault import Fault
 from chaos.faults.links import LinkEffect, split
@@ -263,7 +263,7 @@ async def test_if_the_nodes_never_notice_the_run_ends(
 async def test_replicas_have_converged_once_all_are_equal(cluster: Cluster) -> None:
     stage = cluster.stage()
     cluster.observer.equal_after = 3
-    await stage.converge()
+    await stage.wait_until_converged()
     assert cluster.observer.equal_after == -1
     assert names(stage) == ["quiet", "converged"]
 
@@ -272,7 +272,7 @@ async def test_convergence_counts_from_the_later_of_healed_and_quiet(cluster: Cl
     stage = cluster.stage()
     async with breaking(stage, "cut"):
         pass
-    await stage.converge()
+    await stage.wait_until_converged()
     at_s = {mark.name: mark.at_s for mark in stage.marks}
     assert at_s["healed"] < at_s["quiet"]
     assert stage.converged_after_s() == at_s["converged"] - at_s["quiet"]
@@ -287,7 +287,7 @@ async def test_convergence_counts_from_the_later_of_healed_and_quiet(cluster: Cl
 async def test_replicas_that_stay_apart_have_not_converged(cluster: Cluster) -> None:
     stage = cluster.stage(convergence_s_max=0.01)
     cluster.observer.equal_after = 1_000_000
-    await stage.converge()
+    await stage.wait_until_converged()
     assert names(stage) == ["quiet"]
     assert stage.converged_after_s() is None
 
@@ -314,7 +314,7 @@ async def test_a_load_prepares_what_nobody_prepared_yet(cluster: Cluster) -> Non
     stage, known, new = cluster.stage(), Steps("known"), Steps("new")
     await stage.prepare(known)
     for _ in range(2):
-        async with stage.load(*(Traffic(workload=each, rate_hz=100) for each in (known, new))):
+        async with stage.run_load(*(Traffic(workload=each, rate_hz=100) for each in (known, new))):
             pass
     assert (known.prepared, new.prepared) == (1, 1)
     assert set(stage.placements) == {*known.object_keys(), *new.object_keys()}
@@ -330,7 +330,7 @@ async def test_no_more_objects_are_watched_than_looks_can_bear(cluster: Cluster)
 
 async def test_a_load_lasts_as_long_as_its_block_and_is_counted(cluster: Cluster) -> None:
     stage, workload = cluster.stage(), Steps()
-    async with stage.load(Traffic(workload=workload, rate_hz=500)) as load, asyncio.timeout(5):
+    async with stage.run_load(Traffic(workload=workload, rate_hz=500)) as load, asyncio.timeout(5):
         await workload.begun.wait()
     assert names(stage) == ["warm"]
     once = load.sent
@@ -338,7 +338,7 @@ async def test_a_load_lasts_as_long_as_its_block_and_is_counted(cluster: Cluster
     assert stage.figures["arrivals never sent"] == 0
     assert stage.figures["arrivals whose turn never came"] == 0
     workload.begun.clear()
-    async with stage.load(Traffic(workload=workload, rate_hz=500)) as load, asyncio.timeout(5):
+    async with stage.run_load(Traffic(workload=workload, rate_hz=500)) as load, asyncio.timeout(5):
         await workload.begun.wait()
     assert stage.figures["arrivals"] == once + load.sent
 
@@ -347,7 +347,7 @@ async def test_a_load_that_is_cut_short_still_says_how_late_it_was(cluster):
     stage, workload = cluster.stage(), Steps()
 
     async def lose_a_node():
-        async with stage.load(Traffic(workload=workload, rate_hz=500)), asyncio.timeout(5):
+        async with stage.run_load(Traffic(workload=workload, rate_hz=500)), asyncio.timeout(5):
             await workload.begun.wait()
             raise NodeLost("n1 did not come back")
 
@@ -358,8 +358,8 @@ async def test_a_load_that_is_cut_short_still_says_how_late_it_was(cluster):
 
 async def test_the_one_who_waits_is_told_what_is_going_on(cluster: Cluster) -> None:
     stage = cluster.stage()
-    await stage.last(0, "all is well")
-    await stage.converge()
+    await stage.run_for(0, "all is well")
+    await stage.wait_until_converged()
     assert cluster.said == ["all is well", "waiting until all replicas are equal"]
 
 
@@ -413,7 +413,7 @@ async def test_a_plan_is_played_load_first_and_faults_in_their_time(cluster, fau
     async def then(what):
         begun.append((what, len(cluster.done)))
 
-    await play(stage, then=then)
+    await run_plan(stage, then=then)
     assert cluster.done == done
     assert begun == [(fault, 1)]
     assert names(stage)[0] == "warm"
@@ -422,7 +422,7 @@ async def test_a_plan_is_played_load_first_and_faults_in_their_time(cluster, fau
 async def play_faults(cluster, *faults):
     stage = cluster.stage()
     stage.plan = dataclasses.replace(stage.plan, calm_s=0.0, after_s=0.0, faults=faults)
-    await play(stage)
+    await run_plan(stage)
     return stage
 
 

@@ -19,7 +19,7 @@ from toxiproxy.exceptions import InvalidToxic, NotFound, ProxyExists
 
 from chaos.clusters.proxies.toxiproxy.messages import ProxyJson, ProxySpec, ToxicJson, VersionJson
 from chaos.errors import MeshError
-from chaos.faults.links import AddToxic, ChangeToxic, Enable, LinkState, RemoveToxic, Step
+from chaos.faults.links import AddToxic, ChangeToxic, EnableProxy, LinkState, RemoveToxic, Step
 from dynamo.core.ids import Address
 
 CALL_S_MAX: Final = 15.0
@@ -102,7 +102,7 @@ class ToxiproxyClient:
         """Change one thing of a proxy."""
         home = f"/proxies/{proxy}"
         match step:
-            case Enable(enabled):
+            case EnableProxy(enabled):
                 await self._call("POST", home, {"enabled": enabled})
             case AddToxic(name, toxic):
                 _require_name(name)

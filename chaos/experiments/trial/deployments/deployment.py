@@ -10,7 +10,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
 from chaos.clusters.cluster import Cluster
 from chaos.clusters.observer import ObjectKey, Observer
-from chaos.clusters.proxies.mesh import Mesh, NodePorts, Route
+from chaos.clusters.proxies.mesh import LinkRoute, Mesh, NodePorts
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.errors import MeshError
 from chaos.experiments.trial.last_reads import read_every_key
@@ -23,7 +23,7 @@ from dynamo.credentials import NO_LOGIN
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wiring:
+class ClusterOverrides:
     """What a run changes about its clusters, for all its trials.
 
     Attributes:
@@ -111,18 +111,18 @@ class ProxiedDeployment(Deployment):
         directory: Path,
         clock_s: Callable[[], float],
         api: ToxiproxyClient,
-        wiring: Wiring,
+        wiring: ClusterOverrides,
     ) -> None:
         super().__init__(plan, directory, clock_s)
         self._api = api
         self._wiring = wiring
 
     @classmethod
-    def require(cls, wiring: Wiring) -> None:
+    def require(cls, wiring: ClusterOverrides) -> None:
         """Raise `SettingError` if it cannot run here, or not with this wiring."""
 
     async def _start_proxies(
-        self, cleanup: AsyncExitStack, ports: Sequence[NodePorts], routes: Mapping[Link, Route]
+        self, cleanup: AsyncExitStack, ports: Sequence[NodePorts], routes: Mapping[Link, LinkRoute]
     ) -> None:
         clients, bypassed = [client.name for client in self._plan.clients], self._wiring.bypassed
         self._mesh = Mesh(

@@ -12,10 +12,10 @@ from chaos.checkers.recordings.modes import BUCKET_TYPES, CONSISTENT, Conflicts,
 from chaos.checkers.recordings.recording import name_in_region, region_of
 from chaos.clusters.local.ports import HOST, free_base_port, free_ports
 from chaos.clusters.observer import Observer
-from chaos.clusters.proxies.mesh import NodePorts, Route
+from chaos.clusters.proxies.mesh import LinkRoute, NodePorts
 from chaos.clusters.real import disks
 from chaos.clusters.real.cluster import RealCluster
-from chaos.clusters.real.power_cut import watched
+from chaos.clusters.real.power_cut import command_with_sync_tracking
 from chaos.errors import SettingError
 from chaos.experiments.trial.deployments.deployment import ProxiedDeployment
 from chaos.experiments.trial.plan import PARTITIONS, ClientPlan, TrialPlan
@@ -67,7 +67,7 @@ class DynamoNodes(ProxiedDeployment):
         copies = None
         if any(each.fault.kind == "power-cut" for each in plan.faults):
             copies = Path(cleanup.enter_context(TemporaryDirectory(prefix="disks-")))
-            command = watched(command, self.directory, copies)
+            command = command_with_sync_tracking(command, self.directory, copies)
         self._clusters: dict[str, LocalCluster] = {}
         self._processes: dict[str, NodeProcess] = {}
         for region in dict.fromkeys(map(region_of, plan.nodes)):
@@ -85,7 +85,7 @@ class DynamoNodes(ProxiedDeployment):
             lambda: self._processes, self._mesh, self.observer, self._clock_s, synced_copies=copies
         )
 
-    def _routes(self) -> Mapping[Link, Route]:
+    def _routes(self) -> Mapping[Link, LinkRoute]:
         """The links that are unlike the others."""
         return {}
 
@@ -135,7 +135,7 @@ class DynamoNodes(ProxiedDeployment):
         return True
 
     async def wait_for_checkpoint(self, node: str, within_s: float) -> bool:
-        return await disks.store_written(self._processes[node], within_s)
+        return await disks.wait_for_store_write(self._processes[node], within_s)
 
 
 def settings_of(plan: TrialPlan) -> Settings:

@@ -12,11 +12,11 @@ from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import region_of
 from chaos.clusters.local.ports import free_ports
 from chaos.clusters.local.waiting import wait_until
-from chaos.clusters.proxies.mesh import Route
+from chaos.clusters.proxies.mesh import LinkRoute
 from chaos.errors import ClusterError, SettingError
-from chaos.experiments.trial.deployments.deployment import Wiring
+from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.experiments.trial.deployments.dynamo_nodes import DynamoNodes
-from chaos.faults.links import Link, Stream, all_links, disturb_each, latency
+from chaos.faults.links import Link, Stream, all_links, latency, toxics_effect
 from dynamo.errors import DynamoError
 from dynamo.local.regions import admin_of
 
@@ -34,17 +34,17 @@ class LinkedRegions(DynamoNodes):
     The plan's parameter `claims` says which region decides those of Redis clients.
     """
 
-    def _routes(self) -> Mapping[Link, Route]:
+    def _routes(self) -> Mapping[Link, LinkRoute]:
         nodes = self._plan.nodes
         self._link_ports = dict(zip(nodes, free_ports(len(nodes)), strict=True))
         return {
-            link: Route(self._link_ports[link.target])
+            link: LinkRoute(self._link_ports[link.target])
             for link in all_links(nodes)
             if region_of(link.source) != region_of(link.target)
         }
 
     @classmethod
-    def require(cls, wiring: Wiring) -> None:
+    def require(cls, wiring: ClusterOverrides) -> None:
         if wiring.secure:
             raise SettingError("the lab runs regions only without --secure")
 
@@ -60,7 +60,7 @@ class LinkedRegions(DynamoNodes):
             for link in self._mesh.links
             if region_of(homes.get(link.source, link.source)) != region_of(link.target)
         }
-        await self._mesh.apply("distance", disturb_each("distance", far))
+        await self._mesh.apply("distance", toxics_effect("distance", far))
         await self._link()
         for cluster in self._clusters.values():
             async with admin_of(cluster) as client:

@@ -18,11 +18,11 @@ from chaos.checkers.recordings.recording import Action, Operation
 from chaos.clusters.local.ports import HOST, free_ports
 from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.observer import ObjectKey
-from chaos.clusters.proxies.mesh import NodePorts, Route
+from chaos.clusters.proxies.mesh import LinkRoute, NodePorts
 from chaos.clusters.proxies.toxiproxy.server import EXIT_WITH_PARENT
 from chaos.clusters.real.cluster import RealCluster
 from chaos.errors import ClusterError, SettingError
-from chaos.experiments.trial.deployments.deployment import ProxiedDeployment, Wiring
+from chaos.experiments.trial.deployments.deployment import ClusterOverrides, ProxiedDeployment
 from chaos.experiments.trial.plan import ClientPlan
 from chaos.faults.links import Link, all_links
 from chaos.workloads.clients.lab_client import LabClient, RequestLog, Target
@@ -42,7 +42,7 @@ _ASK_S_MAX: Final = 1.0
 _ACQUAINTED_S_MAX: Final = 30.0
 
 
-def program() -> str:
+def find_server_program() -> str:
     """The server's program. Raises `SettingError` if there is none."""
     found = shutil.which("redis-server") or shutil.which("valkey-server")
     if found is None or sys.platform != "linux":
@@ -80,7 +80,7 @@ class _Server(ServerProcess):
         return await asyncio.create_subprocess_exec(
             *(
                 *EXIT_WITH_PARENT,
-                program(),
+                find_server_program(),
                 "redis.conf",
                 *(["--sentinel"] if self.name in SENTINELS else []),
             ),
@@ -99,8 +99,8 @@ class RedisWithSentinel(ProxiedDeployment):
     """The plan's `node` has the servers' settings, and its parameter `wait` the clients' WAIT."""
 
     @classmethod
-    def require(cls, wiring: Wiring) -> None:
-        program()
+    def require(cls, wiring: ClusterOverrides) -> None:
+        find_server_program()
 
     async def start(self, cleanup: AsyncExitStack) -> None:
         nodes, servers = self._plan.nodes, dict[str, _Server]()
@@ -109,7 +109,7 @@ class RedisWithSentinel(ProxiedDeployment):
         self._hosts = {name: f"127.0.0.{last}" for last, name in enumerate(nodes, start=2)}
         ports = [NodePorts(NodeId(name), port, port) for name, port in self._own.items()]
         routes = {
-            Link(source, target): Route(
+            Link(source, target): LinkRoute(
                 self._own[target], Address(self._hosts[source], self._announced[target])
             )
             for source, target in all_links(nodes)

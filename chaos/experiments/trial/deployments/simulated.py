@@ -22,7 +22,7 @@ from chaos.simulation.application import application
 from chaos.simulation.connection import Endpoint, Host
 from chaos.simulation.front_ends import HTTP_PORT, REDIS_PORT, serve_clients, url
 from chaos.simulation.loop import VirtualLoop
-from chaos.simulation.patched_stdlib import replaced
+from chaos.simulation.patched_stdlib import replace_attribute
 from chaos.simulation.process import Process, process_in
 from chaos.simulation.world import Options, World
 from chaos.workloads.clients.redis import RedisServers
@@ -99,7 +99,7 @@ class SimulatedNodes(Deployment):
                 source, address = hosts[address.port], Address(address.host, port)
             return await connect(source, address, *more)
 
-        return replaced(network, "connect", forward)
+        return replace_attribute(network, "connect", forward)
 
     def address_of(self, link: Link) -> Address:
         return Address(link.target, self._client_ports[link.source])

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from chaos.clusters.real.power_cut import library, roll_back, watched
+from chaos.clusters.real.power_cut import build_library, command_with_sync_tracking, roll_back
 from chaos.errors import PowerError
 
 pytestmark = [pytest.mark.linux, pytest.mark.slow]  # LD_PRELOAD, and a C compiler
@@ -38,7 +38,9 @@ class Machine:
 
     def run(self, life, *arguments):
         return subprocess.run(
-            watched((sys.executable, "-I", "-S", "-c", life, *arguments), self.data, self.copies),
+            command_with_sync_tracking(
+                (sys.executable, "-I", "-S", "-c", life, *arguments), self.data, self.copies
+            ),
             cwd=self.data,
             capture_output=True,
             text=True,
@@ -328,16 +330,16 @@ def test_a_process_whose_copies_cannot_be_kept_ends(machine):
 def test_without_a_compiler_it_says_what_to_install(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(PowerError, match="apt install"):
-        library(tmp_path / "cache")
+        build_library(tmp_path / "cache")
 
 
 def test_a_library_that_cannot_be_loaded_is_not_built(tmp_path):
     with pytest.raises(PowerError):
-        library(tmp_path / "a b")
+        build_library(tmp_path / "a b")
 
 
 def test_it_is_built_once(tmp_path, monkeypatch):
-    built = library(tmp_path / "cache")
+    built = build_library(tmp_path / "cache")
     monkeypatch.setenv("PATH", "")
-    assert library(tmp_path / "cache") == built
+    assert build_library(tmp_path / "cache") == built
     assert os.listdir(built.parent) == [built.name]

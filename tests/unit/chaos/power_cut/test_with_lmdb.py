@@ -9,7 +9,7 @@ import lmdb
 import pytest
 from lmdb.verify import verify
 
-from chaos.clusters.real.power_cut import roll_back, watched
+from chaos.clusters.real.power_cut import command_with_sync_tracking, roll_back
 
 pytestmark = [pytest.mark.linux, pytest.mark.slow]  # LD_PRELOAD, and a C compiler
 
@@ -32,7 +32,9 @@ for number in range(int(first), 10**9):
 def life(path, copies, first, *, sync, commits, then_s):
     """A process that commits numbers, until it is killed. Returns the last one that it told of."""
     command = (sys.executable, "-c", WRITER, str(path), str(first), str(sync))
-    with subprocess.Popen(watched(command, path, copies), stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        command_with_sync_tracking(command, path, copies), stdout=subprocess.PIPE
+    ) as process:
         told = [process.stdout.readline() for _ in range(commits)]
         time.sleep(then_s)
         process.kill()

@@ -16,7 +16,7 @@ from chaos.experiments.catalogue.soak_plan import (
 )
 from chaos.experiments.trial.plan import NODES
 from chaos.faults.active import ActiveFaults
-from chaos.faults.kinds import KINDS, Scope
+from chaos.faults.kinds import KINDS, FaultScope
 from chaos.faults.links import CutKind, Link
 from chaos.faults.schedule import KillTrigger, ScheduledFault
 from chaos.workloads.write_once import WriteOnce
@@ -118,7 +118,7 @@ def test_in_time_everything_is_drawn() -> None:
     assert {each.fault.kind for each in faults if down(each) == (SPARE,)} == {"kill", "pause"}
     assert any(drawn.change and drawn.change.leave for drawn in rounds)
     assert {flow.mode.n for drawn in rounds for flow in drawn.load} == {1, 2, 3}
-    assert {each.fault.how for each in faults if each.fault.scope is Scope.CUT} == set(CutKind)
+    assert {each.fault.how for each in faults if each.fault.scope is FaultScope.CUT} == set(CutKind)
     assert any(each.fault.kind == "kill" and len(each.fault.nodes) == 2 for each in faults)
     features = [flow for flows in FEATURES.values() for flow in flows]
     flows = [flow for drawn in rounds for flow in drawn.load]
@@ -132,14 +132,16 @@ def test_in_time_everything_is_drawn() -> None:
 @given(seeds, st.sampled_from(CutKind))
 def test_links_are_cut_in_the_ways_that_are_asked_for(seed: int, way: CutKind) -> None:
     faults = faults_of([*draw_rounds(seed, 60, CLIENTS, [way])])
-    assert {each.fault.how for each in faults if each.fault.scope is Scope.CUT} == {way}
+    assert {each.fault.how for each in faults if each.fault.scope is FaultScope.CUT} == {way}
 
 
 def test_a_round_leaves_most_out() -> None:
     """Swarms: what is always there hides what only happens without it."""
     rounds = rounds_of(range(100))
     without_cuts_of_nodes = [r for r in rounds if not any(map(down, r.faults))]
-    undisturbed = [r for r in rounds if not any(h.fault.scope is Scope.TRAFFIC for h in r.faults)]
+    undisturbed = [
+        r for r in rounds if not any(h.fault.scope is FaultScope.TRAFFIC for h in r.faults)
+    ]
     assert 5 < len(without_cuts_of_nodes) < 50
     assert 5 < len(undisturbed) < 50
 
