@@ -14,7 +14,7 @@ no version, and looks like one that was never written. So the collection of its 
 answer. Rule numbers refer to `node/extensions/ordering/__init__.py`.
 """
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dynamo.core.codec import (
     decode_siblings,
@@ -40,11 +40,15 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.updates import LATE_MS, UpdateOutcome
 from dynamo.core.dumps.restoring import restored
+from dynamo.core.expiry import values_of
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Encoded, Siblings, join_contexts
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
+
+_REMEDY_FOR_STORED: Final = "take `consistent` out of the settings of its bucket type"
+_REMEDY_FOR_DUMPED: Final = "restore the dump into a bucket type that is not consistent"
 
 
 class _Object(NamedTuple):
@@ -99,7 +103,7 @@ class _KeyInOrder:
         self._minted_count = minted_count
         self._position = moment.stamping
         self._now_ms = moment.now_ms
-        self._found = found = _object_in(state)
+        self._found = found = _object_in(state, moment.now_ms)
         self.live = found if found and found.is_alive(moment.now_ms) else None
 
     def replace(self, operation: ReplaceObject) -> UpdateOutcome:
@@ -110,7 +114,7 @@ class _KeyInOrder:
         if mismatch is not None or (live is None and is_tombstone(operation.value)):
             return self.keep(result.packed())
         after = self._write(operation.value)
-        if operation.returns_state and (written := _object_in(after)):
+        if operation.returns_state and (written := _object_in(after, self._now_ms)):
             result.state = written.as_state()
         return UpdateOutcome(after, [result.packed()], is_changed=True, is_stamped=True)
 
@@ -128,9 +132,7 @@ class _KeyInOrder:
     def restore(self, given: RestoreObject) -> UpdateOutcome:
         """Write the value of a dump as a new version, if `restored` decides so."""
         dumped, now_ms = decode_siblings(given.state), self._now_ms
-        shown = [one for _, one in visible_values(dumped, Conflicts.SIBLINGS)]
-        if sum(one.is_kept_as_sibling and one.is_alive(now_ms) for one in shown) > 1:
-            raise BadRequest("a consistent bucket cannot take a key with siblings from a dump")
+        found = _object_in(dumped, now_ms, _REMEDY_FOR_DUMPED)
         outcome, _ = restored(
             dumped,
             self._state,
@@ -140,7 +142,6 @@ class _KeyInOrder:
             undelete=given.undelete,
             replace=given.replace,
         )
-        found = _object_in(dumped)
         if outcome != "restored" or found is None:
             return self.keep(Result(reason=outcome))
         # The clock covers the dump's, so that a second restore knows that the key had this value.
@@ -178,14 +179,25 @@ class _KeyInOrder:
         return self._state.write(actor, stamped, replaced, self._minted_count)
 
 
-def _object_in(state: Siblings) -> _Object | None:
-    """The value or tombstone with the highest stamp; None if the state has none."""
+def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -> _Object | None:
+    """The value or tombstone with the highest stamp; None if the state has none.
+
+    Raises:
+        BadRequest: the state holds a data type, or siblings that writing one object would destroy.
+    """
     siblings = state.dots()
     if len(siblings) == 1 and (version := version_of(value := siblings[0][1])):
         return _Object(value, version, *times_of(value))
     if holds_datatype(state):
         raise BadRequest("a consistent bucket holds only plain objects, and this is a data type")
     for dot, shown in visible_values(state, Conflicts.LATEST):
+        others = [one for at, one in values_of(state) if at != dot and one.is_alive(now_ms)]
+        # A value without a recorded policy may have been written as a sibling too.
+        if others and any(one.policy is not Conflicts.LATEST for one in (shown, *others)):
+            raise BadRequest(
+                f"this key has siblings, and a consistent bucket would keep only one: {remedy},"
+                " and replace them there by a write with their context"
+            )
         value, times = dict(siblings)[dot], (shown.modified_at_ms, shown.expires_at_ms)
         return _Object(with_times(value, *times), version_of(value) or dot, *times)
     return None

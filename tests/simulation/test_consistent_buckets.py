@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -380,6 +381,29 @@ def test_a_restore_takes_its_place_in_the_order_in_another_cluster_too():
         await remove(world, "n2", KEY)
         assert await restored(world, dump) == {"deleted": 1}
         assert not (await read(world, "n3", KEY)).exists
+
+
+def test_siblings_outlast_a_time_in_which_the_settings_call_their_type_consistent():
+    ordinary = replace(CLUSTER, bucket_types={"one": {}})
+
+    async def restart(world, cluster):
+        for name in world.names:
+            await world.stop(name)
+        world.cluster = replace(world.cluster, bucket_types=cluster.bucket_types)
+        await world.start_all()
+
+    @story(replace(THREE, cluster=ordinary))
+    async def _(world, *_):
+        for body in (b"a", b"b"):
+            await write(world, "n1", KEY, body, w=3)
+        await restart(world, CLUSTER)
+        for node in world.names:
+            for request in (read, partial(write, body=b"c"), remove):
+                with pytest.raises(BadRequest, match="siblings") as refusal:
+                    await request(world, node, KEY)
+                assert refusal.value.definite
+        await restart(world, ordinary)
+        assert bodies(await read(world, "n2", KEY, r=3)) == [b"a", b"b"]
 
 
 def test_a_restore_hides_no_sibling():
