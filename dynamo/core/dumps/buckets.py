@@ -2,7 +2,7 @@
 
 A restore creates missing types and properties, and never changes existing ones. It is refused if an
 existing property that affects reads differs from the dump, since that could hide siblings or a data
-type.
+type, or end the promise of a consistent bucket.
 """
 
 from collections.abc import Mapping
@@ -21,7 +21,10 @@ from dynamo.errors import BadRequest, CodecError
 Given = Mapping[str, object]
 
 _CLUSTER_SPECIFIC: Final = ("active", "claimant")
-_MUST_MATCH: Final = frozenset({"allow_mult", "last_write_wins", "write_once", "datatype"})
+_MUST_MATCH: Final = frozenset(
+    {"allow_mult", "last_write_wins", "write_once", "datatype", "consistent"}
+)
+_UNLESS_SET: Final = {"consistent": False}
 
 
 class RestorePlan(NamedTuple):
@@ -131,7 +134,7 @@ def _plan_properties(
 def _compare(
     name: Bucket, dumped: Given, known: Properties, made: RestorePlan, accepts: bool
 ) -> None:
-    here = known.everything
+    dumped, here = {**_UNLESS_SET, **dumped}, {**_UNLESS_SET, **known.everything}
     for one in sorted({*dumped, *here}.difference(_CLUSTER_SPECIFIC)):
         theirs, ours = (to_text(side.get(one)).decode() for side in (dumped, here))
         if theirs != ours:

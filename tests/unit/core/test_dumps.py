@@ -261,6 +261,9 @@ def test_what_is_missing_is_made_with_as_many_replicas_as_fit():
         (registry_of({"t": {"datatype": "set"}}), registry_of({"t": {"datatype": "map"}}), True),
         (registry_of(b={"allow_mult": True}), registry_of(b={"r": 1}), True),
         (registry_of(), registry_of(b={"last_write_wins": True}), True),
+        (registry_of({"t": {"consistent": True}}), registry_of({"t": {"allow_mult": False}}), True),
+        (registry_of({"t": {"allow_mult": False}}), registry_of({"t": {"consistent": True}}), True),
+        (registry_of({"t": {"consistent": False, "r": 1}}), registry_of({"t": {}}), False),
     ],
 )
 def test_what_exists_is_never_changed_and_may_forbid_the_restore(source, target, is_refused):
