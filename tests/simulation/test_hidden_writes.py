@@ -8,10 +8,12 @@ import pytest
 
 from chaos.simulation.world import Options, until
 from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.conditions import ANY_TAG, ONLY_CREATES, Condition
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.reports.hidden_writes import BUCKETS_MAX
 from dynamo.core.session_tokens import SessionState
 from dynamo.core.values import Value
+from tests.simulation.one_object import if_match, read, remove, write
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
@@ -152,6 +154,29 @@ def test_blind_overwrites_and_their_repair_count_nothing(repair):
 
     settings = replace(FIVE.settings, **{one: one == repair for one in REPAIRS})
     in_world(1, replace(FIVE, settings=settings), scenario)
+
+
+def test_a_conditional_write_hides_what_neither_its_context_nor_its_condition_names():
+    any_version = Condition(if_match=(ANY_TAG,))
+
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1")
+        stale = await read_context(world)
+        assert await write(world, "n2", KEY, b"covers", any_version, stale)
+        assert await write(world, "n2", KEY, b"blind", any_version)
+        named = if_match(await read(world, "n1", KEY))
+        assert await write(world, "n2", KEY, b"names", named, stale)
+        assert not await write(world, "n2", KEY, b"fails", ONLY_CREATES, stale)
+        assert counted(world) == 0
+        for count, node in enumerate(world.names, 1):
+            assert await write(world, node, KEY, b"hides", any_version, stale)
+            assert counted(world) == count
+        assert await remove(world, "n2", KEY, any_version, stale)
+        assert await write(world, "n2", KEY, b"creates", ONLY_CREATES, stale)
+        assert counted(world) == len(world.names) + 1
+
+    in_world(1, FIVE, scenario)
 
 
 def test_a_write_without_a_context_is_blind_also_with_a_session_token():

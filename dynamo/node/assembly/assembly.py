@@ -249,6 +249,7 @@ class Assembly(Foundation, ABC):
             writer,
             UpdateWriter(ctx, writer, forests, chunks, self._space),
             winners,
+            self._hidden_writes.count,
         )
         self.coordinator = DataTypeCoordinator(
             ctx, view, time, modes, batcher, writer, puts, updates, groups, observers

@@ -14,6 +14,7 @@ from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import Delete, ObjectResult, ReadResult, ReplaceObject, Update
 from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
+from dynamo.core.hidden_writes import hidden_by_write
 from dynamo.core.ids import Actor
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings, join_contexts
@@ -69,6 +70,7 @@ class ObjectUpdater:
         minted_count: int,
         moment: Moment,
     ) -> UpdateOutcome:
+        request.attempt.hidden = ()
         self._winners.require_seen(request, before)
         conflicts, context = operation.conflicts, operation.context
         joined = None
@@ -84,12 +86,17 @@ class ObjectUpdater:
         if deletes and context is None and not (moment.deletes_win or is_live(before)):
             return UpdateOutcome(before, [result.packed()])
         # The write replaces what it was checked against, so no clock decides between them. Only a
-        # condition such as `If-Match: *` says nothing of the siblings, and leaves them alone.
-        spares_siblings = (
-            conflicts is Conflicts.SIBLINGS
-            and view.exists
-            and not (operation.condition.names_version or (deletes and context is None))
+        # condition such as `If-Match: *` says nothing of the values outside the client's context.
+        # It leaves them alone if they are siblings, and hides them otherwise.
+        may_miss_values = view.exists and not (
+            operation.condition.names_version or (deletes and context is None)
         )
+        spares_siblings = may_miss_values and conflicts is Conflicts.SIBLINGS
+        if may_miss_values and context and conflicts is Conflicts.LATEST:
+            seen = join_contexts(context, request.known or {})
+            request.attempt.hidden = hidden_by_write(
+                before, operation.value, seen, lambda: moment.now_ms
+            )
         replaced = join_contexts(context or {}, {} if spares_siblings else before.version_vector())
         if deletes and (moment.deletes_win or moment.is_ordered or holds_datatype(before)):
             update = Update((Delete(),), dict(replaced) if spares_siblings else None)

@@ -10,6 +10,7 @@ from dynamo.core.datatypes.operations import Hold, MergeDumped, ObjectOperation,
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Context, DottedVersionVector, Siblings
+from dynamo.core.values import Value
 from dynamo.errors import NotReady
 from dynamo.node.extensions.ordering.modes import UpdateMode
 from dynamo.node.extensions.ordering.terms import Term
@@ -34,6 +35,7 @@ class UpdateAttempt(WriteAttempt):
         check_space: called with the key's state before and after the update, and the size of the
             new chunks. Raises `OutOfSpace`.
         updated: the outcome of applying the update.
+        hidden: what a conditional write has replaced, unknown to its client.
         minted_by: the actor in the dot of the new version; None if nothing changed.
         is_final: the update changed nothing, and need not send the state that it read.
     """
@@ -50,6 +52,7 @@ class UpdateAttempt(WriteAttempt):
     pauses_left: int = 4
     check_space: Callable[[Siblings, Siblings, int], None] | None = None
     updated: UpdateOutcome | None = None
+    hidden: Sequence[Value] = ()
     minted_by: Actor | None = None
     is_final: bool = False
 

@@ -50,6 +50,7 @@ from dynamo.core.features import Feature
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.siblings import EMPTY
+from dynamo.core.values import Value
 from dynamo.errors import (
     ChunksMissing,
     CodecError,
@@ -109,6 +110,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         writer: Writer,
         update_writer: UpdateWriter,
         winners: LastWinners,
+        count_hidden: Callable[[bytes, Sequence[Value]], None],
     ) -> None:
         self._view = view
         self._time = time
@@ -123,6 +125,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         self._writer = writer
         self._update_writer = update_writer
         self._winners = winners
+        self._count_hidden = count_hidden
 
     async def run(self, request: AnyUpdateRequest) -> None:
         forwarder, sender, pause_s = self._forwarder, request.forwarded, 0.0
@@ -329,6 +332,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                 self._groups.release(request.encoded)
         if request.object_operation is not None:
             self._winners.end(request)
+            if request.attempt.hidden and not getattr(request.error, "definite", False):
+                self._count_hidden(request.encoded, request.attempt.hidden)
         if request.error is None and (updated := request.attempt.updated) is not None:
             request.results, request.clock = updated.results, clock_of(request.attempt.written)
             if updated.due_ms is not None and self._time.now_ms() > updated.due_ms:

@@ -68,7 +68,7 @@ class PutChange(Struct):
     Key and value are encoded.
 
     Attributes:
-        is_blind: the client sent no context, so `context` is the node's own addition.
+        is_blind: `context` is the node's own, so it does not show what the client has seen.
         hidden: what it has replaced, unknown to its client (`core/hidden_writes.py`).
     """
 
