@@ -206,12 +206,21 @@ class ConditionFailed(BadRequest):
     Attributes:
         is_modified: the part that fails is `Condition.if_not_modified`.
         is_from_stand_ins: no primary has answered, so the object may be another one.
+        is_consistent: the bucket is consistent, where a write has a condition without naming one.
     """
 
-    def __init__(self, *, is_modified: bool = False, is_from_stand_ins: bool = False) -> None:
-        super().__init__(
-            "the condition does not hold: read the key, and write with its current context or ETag"
-        )
+    def __init__(
+        self,
+        *,
+        is_modified: bool = False,
+        is_from_stand_ins: bool = False,
+        is_consistent: bool = False,
+    ) -> None:
+        cause = "the condition does not hold"
+        if is_consistent:
+            cause += " (in a consistent bucket, a put that names no version only creates its key)"
+        super().__init__(f"{cause}: read the key, and write with its current context or ETag")
+        self.is_consistent = is_consistent
         self.is_modified = is_modified
         self.is_from_stand_ins = is_from_stand_ins
 

@@ -39,7 +39,7 @@ def replace_operation(
     condition, deletes = condition_for_key(key, condition or ALWAYS), is_tombstone(value)
     if properties.consistent:
         if deletes and seen == {}:
-            raise ConditionFailed
+            raise ConditionFailed(is_consistent=True)
         condition, seen = consistent_condition(condition, seen, deletes=deletes), None
     return ReplaceObject(
         value,

@@ -273,8 +273,11 @@ class Objects:
         if remaining_s <= 0:
             raise DeadlineExceeded(definite=True)
         mismatch = find_mismatch(condition_for_key(key, condition), view.as_resource())
-        require_match(mismatch, is_from_stand_ins=view.is_from_stand_ins)
-        view.require_known_absence(self._properties(*key[:2]).conflicts)
+        properties = self._properties(*key[:2])
+        require_match(
+            mismatch, is_from_stand_ins=view.is_from_stand_ins, is_consistent=properties.consistent
+        )
+        view.require_known_absence(properties.conflicts)
         return remaining_s, view.is_from_stand_ins and not view.exists
 
     def put(

@@ -93,11 +93,16 @@ def find_mismatch(condition: Condition, current: ResourceState) -> Mismatch | No
     return None
 
 
-def require_match(mismatch: Mismatch | None, *, is_from_stand_ins: bool) -> None:
+def require_match(
+    mismatch: Mismatch | None, *, is_from_stand_ins: bool, is_consistent: bool
+) -> None:
     """Raise `ConditionFailed` if `find_mismatch` has found a mismatch."""
     if mismatch is not None:
-        is_modified = mismatch is Mismatch.IF_NOT_MODIFIED
-        raise ConditionFailed(is_modified=is_modified, is_from_stand_ins=is_from_stand_ins)
+        raise ConditionFailed(
+            is_modified=mismatch is Mismatch.IF_NOT_MODIFIED,
+            is_from_stand_ins=is_from_stand_ins,
+            is_consistent=is_consistent,
+        )
 
 
 def _is_listed(current: ResourceState, tags: Sequence[str]) -> bool:

@@ -94,6 +94,8 @@ def reply_to(error: DynamoError, method: str) -> HttpReply:
         return with_retry_headers(method, _access_refused(error), error)
     if isinstance(error, ConditionFailed):
         refusal = CONFLICT if error.is_modified else PRECONDITION_FAILED
+        if error.is_consistent:  # Riak's page would not tell a client that sent no condition why
+            refusal = text(refusal.status, said)
         if error.receipt:
             refusal = refusal._replace(head=refusal.head + receipt_line(error.receipt))
         return with_stand_in_header(refusal, error.is_from_stand_ins)

@@ -164,7 +164,7 @@ RESPONSES: Final[Mapping[str, Json]] = {
     "ConditionFailed": answer(
         "A condition of the request does not hold, or a write in a consistent bucket has neither"
         " the current context nor the current ETag.",
-        PAGE_BODY,
+        {**TEXT_BODY, **PAGE_BODY},
         (PRIMARIES, *OF_OBJECT),
     ),
     "TooLarge": answer("The body is too large, or the object with its metadata.", TEXT_BODY),

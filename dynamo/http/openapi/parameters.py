@@ -178,7 +178,8 @@ _HEADERS: Final = (
     _header_parameter(VCLOCK, "The context of an earlier answer: what is superseded.", BASE64),
     _header_parameter(
         IF_NOT_MODIFIED,
-        "Store only if the object is there and its context is this one.",
+        "Write only if the object is there and its context is this one. Only a PUT heeds it,"
+        " except in a consistent bucket.",
         BASE64,
     ),
     _header_parameter(

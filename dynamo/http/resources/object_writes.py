@@ -11,6 +11,7 @@ from dynamo.api.api import Api
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
 from dynamo.api.keys import KeyRequest
 from dynamo.api.objects import PutResult, Trace
+from dynamo.core.buckets.properties import Properties
 from dynamo.core.conditions import Condition
 from dynamo.core.ids import Key
 from dynamo.core.siblings import Context
@@ -48,6 +49,10 @@ from dynamo.http.value_headers import (
 )
 
 _PARTS_OR_TEXT = ("multipart/mixed", "text/plain")
+_TOUCH_WITH_CONTEXT = (
+    "in a consistent bucket a context is a condition, and a touch takes none:"
+    " leave it out, or PUT the value with the context and a ttl_s\n"
+)
 
 
 class _PutHeaders(msgspec.Struct, frozen=True):
@@ -87,7 +92,8 @@ class ObjectWrites:
         links = links_of([described.link_line], target) if described.link_line else ()
         context = _context_for(request, target)
         # Riak refuses a wrong type or quorum before it looks at anything else.
-        api.buckets.properties(target.bucket_type, target.bucket).write_quorum(wanted.asked)
+        properties = api.buckets.properties(target.bucket_type, target.bucket)
+        properties.write_quorum(wanted.asked)
         if not storing.is_acceptable:
             return as_awaitable(NOT_ACCEPTABLE)
 
@@ -112,8 +118,8 @@ class ObjectWrites:
             return render_when_done(work, answer)
 
         timeout_s = wanted.within_s(api.config.request_timeout_s)
-        has_conditions = target.key and request.method in request.derived[_conditional_methods]
-        condition = _condition_for(request) if has_conditions else None
+        has_conditions = target.key and request.derived[_has_conditions]
+        condition = _condition_for(request, properties) if has_conditions else None
         if storing.has_media_type and (body := self._bodies.read_if_complete(request)) is not None:
             return put(body, timeout_s)
 
@@ -165,9 +171,11 @@ class ObjectWrites:
         self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
     ) -> HttpReply:
         """POST to the path `touch` of an object."""
-        if request.content_length or request.derived[_conditional_methods]:
+        if request.content_length or request.derived[_has_conditions]:
             return text(400, "a touch takes no body and no conditions: use PUT for those\n")
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
+        if VCLOCK in request.headers and api.buckets.properties(*key[:2]).consistent:
+            return text(400, _TOUCH_WITH_CONTEXT)
         timeout_s = wanted.within_s(api.config.request_timeout_s)
         touched = await api.objects.touch(key, wanted.asked, timeout_s, trace, wanted.session)
         reply = HttpReply(204, ttl_line(touched.left_ms)) if touched else NOT_FOUND
@@ -179,10 +187,11 @@ class ObjectWrites:
         """DELETE of an object."""
         context = _context_for(request, target)
         api = self._api
-        api.buckets.properties(target.bucket_type, target.bucket).delete_quorums(wanted.asked)
+        properties = api.buckets.properties(target.bucket_type, target.bucket)
+        properties.delete_quorums(wanted.asked)
         timeout_s = wanted.within_s(api.config.request_timeout_s)
-        has_conditions = request.method in request.derived[_conditional_methods]
-        condition = _condition_for(request) if has_conditions else None
+        has_conditions = request.derived[_has_conditions]
+        condition = _condition_for(request, properties) if has_conditions else None
         key = Key(target.bucket_type, target.bucket, target.key)
         deleted = await api.objects.delete(
             key, context, wanted.asked, timeout_s, trace, wanted.session, condition=condition
@@ -217,16 +226,17 @@ def _context_for(request: HttpRequest, target: PathNames) -> Context | None:
     return context
 
 
-def _conditional_methods(headers: Headers) -> tuple[str, ...]:
-    """The HTTP methods for which these headers contain a precondition to check."""
-    if guards_write(headers):
-        return ("PUT", "POST", "DELETE")
-    return ("PUT",) if IF_NOT_MODIFIED in headers else ()
+def _has_conditions(headers: Headers) -> bool:
+    return guards_write(headers) or IF_NOT_MODIFIED in headers
 
 
-def _condition_for(request: HttpRequest) -> Condition:
-    """The condition of a write that has one. Only a PUT can have `X-Riak-If-Not-Modified`."""
-    expected = context_of(request.headers, IF_NOT_MODIFIED) if request.method == "PUT" else None
-    if expected is None:
-        return parse_condition(request.headers)
-    return replace(parse_condition(request.headers), if_not_modified=expected)
+def _condition_for(request: HttpRequest, properties: Properties) -> Condition | None:
+    """The condition of a write, if it has one.
+
+    As in Riak, only a PUT heeds `X-Riak-If-Not-Modified`. In a consistent bucket every write does.
+    """
+    headers = request.headers
+    if IF_NOT_MODIFIED in headers and (request.method == "PUT" or properties.consistent):
+        expected = context_of(headers, IF_NOT_MODIFIED)
+        return replace(parse_condition(headers), if_not_modified=expected)
+    return parse_condition(headers) if guards_write(headers) else None

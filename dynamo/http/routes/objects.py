@@ -63,7 +63,7 @@ _DELETED: Final[Answers] = {
     ),
     "400": response_ref("BadDelete"),
     "404": response_ref("NotFound"),
-    "409": response_ref("LevelTooLow"),
+    "409": response_ref("NotUnmodified"),
     "412": response_ref("ConditionFailed"),
 }
 
@@ -198,7 +198,7 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         f"delete{style}Object",
         "Delete an object; with a context only what that covers.",
         _DELETED,
-        (*READING, *WRITING, "rw", *common, VCLOCK),
+        (*READING, *WRITING, "rw", *common, VCLOCK, IF_NOT_MODIFIED),
         needs=(Permission.DELETE,),
         tag=OBJECTS,
     )

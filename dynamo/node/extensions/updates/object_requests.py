@@ -123,5 +123,11 @@ def object_result(request: AnyUpdateRequest) -> ObjectResult:
         result = unpack_object_result(request.results[0].packed)
     except CodecError as error:
         raise request.unknown_outcome("the coordinator's answer makes no sense") from error
-    require_match(result.mismatch, is_from_stand_ins=result.is_from_stand_ins)
+    operation = request.object_operation
+    assert operation is not None, "`ObjectRequests.update` has made the request"
+    require_match(
+        result.mismatch,
+        is_from_stand_ins=result.is_from_stand_ins,
+        is_consistent=is_consistent(operation),
+    )
     return result

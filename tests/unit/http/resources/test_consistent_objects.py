@@ -58,3 +58,41 @@ async def test_a_refusal_keeps_the_session_and_a_read_counts_as_a_get(node, talk
     assert "x-dynamo-session" in (await talk.put(K, X_Dynamo_Session="new")).headers
     await talk.get(K)
     assert (node.stats.counters.node_gets, node.stats.counters.node_puts) == (1, 2)
+
+
+async def stale_and_current_context(talk, path=K):
+    stale = (await talk.put(f"{path}?returnbody=true", b"1")).headers["x-riak-vclock"]
+    current = await talk.put(f"{path}?returnbody=true", b"2", X_Riak_Vclock=stale)
+    return stale, current.headers["x-riak-vclock"]
+
+
+@pytest.mark.parametrize(("method", "more"), [("DELETE", {}), ("POST", {**PLAIN, "If-Match": "*"})])
+async def test_every_write_honours_if_not_modified(talk, method, more):
+    stale, current = await stale_and_current_context(talk)
+    assert (await talk.ask(method, K, {**more, "X-Riak-If-Not-Modified": stale})).status == 409
+    assert (await talk.get(K)).body == b"2"
+    assert (await talk.ask(method, K, {**more, "X-Riak-If-Not-Modified": current})).status == 204
+
+
+async def test_a_delete_in_an_ordinary_bucket_ignores_if_not_modified_as_in_riak(talk):
+    stale, _ = await stale_and_current_context(talk, path := "/buckets/b/keys/k")
+    assert (await talk.ask("DELETE", path, {"X-Riak-If-Not-Modified": stale})).status == 204
+
+
+async def test_a_touch_with_a_context_is_refused(talk):
+    stale, _ = await stale_and_current_context(talk)
+    assert (await talk.ask("POST", f"{K}/touch?ttl_s=9", {"X-Riak-Vclock": stale})).status == 400
+    assert "x-dynamo-ttl" not in (await talk.get(K)).headers
+
+
+async def test_a_412_names_its_remedy_only_in_a_consistent_bucket(talk):
+    await talk.put(K)
+    other, _ = await stale_and_current_context(talk, ordinary := "/buckets/b/keys/k")
+    for refusal in [
+        await talk.put(K),
+        await talk.put(K, If_None_Match="*", Content_Type="nonsense"),  # checked by a read
+        await talk.ask("DELETE", K, {"X-Riak-Vclock": other}),
+    ]:
+        assert (refusal.status, refusal.headers["content-type"]) == (412, "text/plain")
+        assert b"current context" in refusal.body
+    assert (await talk.put(ordinary, If_None_Match="*")).headers["content-type"] == "text/html"
