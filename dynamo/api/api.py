@@ -12,6 +12,7 @@ from dynamo.api.admin import Admin
 from dynamo.api.admission import BEAT_S, Admission
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.buckets import Buckets
+from dynamo.api.bulk import BulkRequests
 from dynamo.api.cluster import Cluster
 from dynamo.api.databases import Databases
 from dynamo.api.datatypes import Datatypes
@@ -43,6 +44,7 @@ class Api:
 
     Attributes:
         objects: reads and writes.
+        bulk: the same for several keys of a bucket.
         datatypes: reads and updates of counters, sets, maps and the like.
         operations: batches of operations on data types, for Redis commands.
         databases: the numbered databases of Redis clients.
@@ -97,7 +99,8 @@ class Api:
             in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
         )
         self.keys = keys = Keys(self.admission)
-        self.objects = Objects(node, self.buckets, keys)
+        self.objects = Objects(node, self.buckets)
+        self.bulk = BulkRequests(self.objects, self.buckets, keys)
         self.datatypes = Datatypes(node, self.buckets, self.objects)
         self.run_with_request_id = node.request_log.run_with_request_id
         self.cluster = Cluster(node)

@@ -14,16 +14,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
-from msgspec import structs
-
 from dynamo.api.buckets import Buckets
 from dynamo.api.conditions import condition_for_key, replace_operation
 from dynamo.api.contexts import Contexts, context_for_key, is_foreign
 from dynamo.api.expiry import expires_at_ms
-from dynamo.api.keys import KeyRequest, Keys, Work
+from dynamo.api.keys import KeyRequest, Work
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
-from dynamo.core.buckets.properties import Properties, RequestOptions
-from dynamo.core.bulk import BYTES_MAX
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.codec import decode_siblings, encode_value
 from dynamo.core.conditions import Condition, find_mismatch, require_match
 from dynamo.core.conflicts import visible_values
@@ -32,25 +29,20 @@ from dynamo.core.datatypes.join import content_now, values_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import ReplaceObject, TouchObject
 from dynamo.core.features import Feature
-from dynamo.core.ids import Bucket, Key, encode_bucket
-from dynamo.core.lifetimes import lifetime_errors
+from dynamo.core.ids import Key
 from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import Context
 from dynamo.core.values import Value, value_bytes
 from dynamo.core.views import ObjectView, view_of
-from dynamo.errors import BadRequest, CodecError, DeadlineExceeded, DynamoError, ObjectTooLarge
+from dynamo.errors import BadRequest, CodecError, DeadlineExceeded, ObjectTooLarge
 from dynamo.node.extensions.updates.coordinator import DeleteResult as DeleteResult
 from dynamo.node.extensions.updates.object_requests import object_result
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.node import Node
-from dynamo.node.requests.batcher import BATCH_KEYS_MAX
 from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.tracing import Trace as Trace
 
 _T = TypeVar("_T")
-
-# How far a bulk read may exceed its size limit while its keys complete out of order.
-_ANSWER_SLACK_BYTES: Final = 2**22
 
 
 class PutResult(NamedTuple):
@@ -84,29 +76,13 @@ class TouchResult(NamedTuple):
         return self.was_there
 
 
-class ObjectPut(NamedTuple):
-    """One write of a bulk request. Its `ttl_s`, if given, overrides the request's."""
-
-    key: bytes
-    value: Value
-    context: Context | None = None
-    ttl_s: float | None = None
-
-
-class ObjectDelete(NamedTuple):
-    """One delete of a bulk request."""
-
-    key: bytes
-    context: Context | None = None
-
-
 class Objects:
     """Requests for objects. Nothing happens until their results are awaited.
 
     All raise `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.
     """
 
-    def __init__(self, node: Node, buckets: Buckets, keys: Keys) -> None:
+    def __init__(self, node: Node, buckets: Buckets) -> None:
         self._node = node
         self._counters = node.stats.counters
         self._cluster_ms = node.cluster_ms
@@ -117,7 +93,6 @@ class Objects:
         self._stopwatch_s = node.stopwatch_s
         self._bytes_max = node.config.object_bytes_max
         self._large_reads = LargeReads()
-        self._keys = keys
         self._key_hash_for = Contexts(node).binding
 
     def new_trace(self) -> Trace:
@@ -145,7 +120,7 @@ class Objects:
     ) -> Work[ObjectView]:
         """Read an object, and count it as a hit or a miss. `query` is for a large collection."""
         return self.read(
-            key, asked, timeout_s, self._count_read, trace, session, self._read_in_steps, (query,)
+            key, asked, timeout_s, self.count_read, trace, session, self._read_in_steps, (query,)
         )
 
     def read(
@@ -182,7 +157,8 @@ class Objects:
             else request
         )
 
-    def _count_read(self, request: KeyRequest[Any], view: ObjectView | None = None) -> ObjectView:
+    def count_read(self, request: KeyRequest[Any], view: ObjectView | None = None) -> ObjectView:
+        """The object that a finished `read` found. Counts a hit or a miss."""
         if view is None:
             view = view_of(
                 request.state,
@@ -209,7 +185,7 @@ class Objects:
         return view
 
     async def _read_in_steps(self, request: KeyRequest[Any]) -> ObjectView:
-        return self._count_read(request, await self._read_uncounted(request))
+        return self.count_read(request, await self._read_uncounted(request))
 
     async def _read_uncounted(self, request: KeyRequest[Any]) -> ObjectView:
         seen = request.state, request.conflicts, self._sure_ms, not request.primaries
@@ -267,7 +243,7 @@ class Objects:
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
         view = await self.read(
-            key, asked, timeout_s, self._count_read, trace, session, self._read_uncounted
+            key, asked, timeout_s, self.count_read, trace, session, self._read_uncounted
         )
         remaining_s = deadline_s - clock_s()
         if remaining_s <= 0:
@@ -479,81 +455,6 @@ class Objects:
             session=session,
             is_typed=bool(properties.datatype),
         )
-
-    # -- bulk requests; an error that affects all keys is raised before any key is touched -----
-
-    async def get_many(
-        self, bucket: Bucket, names: Sequence[bytes], asked: RequestOptions, timeout_s: float
-    ) -> list[ObjectView | DynamoError]:
-        """Read objects. A key fails if its value would take the answer beyond `BYTES_MAX`."""
-        self._checked_properties(bucket).read_quorum(asked)
-        left_bytes, sizes_bytes = BYTES_MAX, dict[bytes, int]()
-
-        def take(size_bytes: int, beyond_bytes: int = 0) -> None:
-            nonlocal left_bytes
-            if (left_bytes := left_bytes - size_bytes) < -beyond_bytes:
-                raise ObjectTooLarge(
-                    f"an answer holds {BYTES_MAX} bytes of values: ask for this key again, or alone"
-                )
-
-        def make_result(request: KeyRequest[Any]) -> ObjectView:
-            size_bytes = request.size_bytes + (
-                request.query_results.size_bytes if request.query_results else 0
-            )
-            take(sizes_bytes.setdefault(request.key.key, size_bytes), _ANSWER_SLACK_BYTES)
-            return self._count_read(request)
-
-        def get(at: int, left_s: float) -> Work[ObjectView]:
-            take(0)
-            return self.read(
-                Key(*bucket, names[at]), asked, left_s, make_result, queries=(EVERY_MEMBER,)
-            )
-
-        views = await self._keys.many(names, get, timeout_s, admitted=1, is_read=lambda _: True)
-        left_bytes = BYTES_MAX  # count again, now in request order and including repeated keys
-        for at, name in enumerate(names):
-            try:
-                if not isinstance(views[at], DynamoError):
-                    take(sizes_bytes[name])
-            except ObjectTooLarge as error:
-                views[at] = error.with_traceback(None)
-        return views
-
-    async def put_many(
-        self, bucket: Bucket, puts: Sequence[ObjectPut], asked: RequestOptions, timeout_s: float
-    ) -> list[PutResult | DynamoError]:
-        """Store values, each of which replaces what its context covers."""
-        self._checked_properties(bucket).write_quorum(asked)
-
-        def put(at: int, left_s: float) -> Work[PutResult]:
-            name, value, context, ttl_s = puts[at]
-            if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
-                raise BadRequest(f"ttl_s {wrong['ttl_s']}")
-            own = asked if ttl_s is None else structs.replace(asked, ttl_s=ttl_s)
-            return self.put(Key(*bucket, name), value, context, own, left_s)
-
-        names = [one.key for one in puts]
-        return await self._keys.many(names, put, timeout_s, admitted=1, at_once=BATCH_KEYS_MAX)
-
-    async def delete_many(
-        self,
-        bucket: Bucket,
-        deletes: Sequence[ObjectDelete],
-        asked: RequestOptions,
-        timeout_s: float,
-    ) -> list[DeleteResult | DynamoError]:
-        """Delete several keys of a bucket, each as `delete` does."""
-        self._checked_properties(bucket).delete_quorums(asked)
-
-        def delete(at: int, left_s: float) -> Work[DeleteResult]:
-            return self.delete(Key(*bucket, deletes[at].key), deletes[at].context, asked, left_s)
-
-        return await self._keys.many([one.key for one in deletes], delete, timeout_s, admitted=1)
-
-    def _checked_properties(self, bucket: Bucket) -> Properties:
-        properties = self._properties(*bucket)
-        encode_bucket(bucket)  # raises if the bucket's name is too long
-        return properties
 
 
 def _empty_put_result(request: AnyWriteRequest) -> PutResult:

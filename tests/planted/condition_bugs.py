@@ -3,6 +3,7 @@
 import copy
 from dataclasses import replace
 
+from dynamo.api.bulk import BulkRequests
 from dynamo.api.objects import Objects
 from dynamo.client.requests import ClientRequest
 from dynamo.core import consistent
@@ -103,14 +104,33 @@ def refusal_is_not_final():
 # -- requests that are not ordered -----------------------------------------------------------------
 
 
+def _blind_to_consistent(objects):
+    properties, objects = objects._properties, copy.copy(objects)
+    objects._properties = lambda *bucket: replace(properties(*bucket), consistent=False)
+    return objects
+
+
+def _unordered_bulk(method):
+    """A method of `BulkRequests` takes a consistent bucket for a strict one."""
+
+    def wrong(right):
+        def run(bulk, *arguments):
+            bulk = copy.copy(bulk)
+            bulk._objects = _blind_to_consistent(bulk._objects)
+            return right(bulk, *arguments)
+
+        return run
+
+    return replaced(BulkRequests, method, wrong)
+
+
 def _unordered(method, is_wrong=lambda _objects: True):
     """A method of `Objects` takes a consistent bucket for a strict one."""
 
     def wrong(right):
         def run(objects, *arguments, **options):
             if is_wrong(objects):
-                properties, objects = objects._properties, copy.copy(objects)
-                objects._properties = lambda *bucket: replace(properties(*bucket), consistent=False)
+                objects = _blind_to_consistent(objects)
             return right(objects, *arguments, **options)
 
         return run
@@ -124,11 +144,11 @@ def reads_are_not_ordered():
 
 
 def bulk_puts_are_not_ordered():
-    return _unordered("put_many")
+    return _unordered_bulk("put_many")
 
 
 def bulk_deletes_are_not_ordered():
-    return _unordered("delete_many")
+    return _unordered_bulk("delete_many")
 
 
 def touches_are_not_ordered():

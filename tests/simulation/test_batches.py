@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.world import Options
-from dynamo.api import objects
-from dynamo.api.objects import ObjectPut
+from dynamo.api import bulk
+from dynamo.api.bulk import ObjectPut
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
@@ -36,13 +36,13 @@ def cluster(nodes, **settings):
 async def put_many(world, keys, quorum, text=None, timeout_s=10.0):
     puts = [ObjectPut(key.key, Value(body=text or key.key)) for key in keys]
     asked = RequestOptions(w=quorum.w)
-    done = await world.ask("n1", lambda api: api.objects.put_many(BUCKET, puts, asked, timeout_s))
+    done = await world.ask("n1", lambda api: api.bulk.put_many(BUCKET, puts, asked, timeout_s))
     return [one if isinstance(one, Exception) else None for one in done]
 
 
 async def get_many(world, keys):
     wanted = [key.key for key in keys]
-    found = await world.ask("n1", lambda api: api.objects.get_many(BUCKET, wanted, NO_OPTIONS, 10))
+    found = await world.ask("n1", lambda api: api.bulk.get_many(BUCKET, wanted, NO_OPTIONS, 10))
     return [one if isinstance(one, Exception) else seen_in(one.state).values for one in found]
 
 
@@ -203,7 +203,7 @@ def test_a_batch_reads_what_one_replica_has_missed_and_repairs_it(behind):
 
 
 def test_values_beyond_the_limit_of_an_answer_are_refused_one_by_one(monkeypatch):
-    monkeypatch.setattr(objects, "BYTES_MAX", 5500)
+    monkeypatch.setattr(bulk, "BYTES_MAX", 5500)
 
     async def scenario(world):
         await world.start_all()

@@ -8,7 +8,7 @@ import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
-from dynamo.api.objects import ObjectDelete, ObjectPut
+from dynamo.api.bulk import ObjectDelete, ObjectPut
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
@@ -332,7 +332,7 @@ def test_each_key_of_a_bulk_request_is_ordered():
     async def _(world, first, second, _):
         def bulk(name, items):
             return world.ask(
-                second, lambda api: getattr(api.objects, name)(BUCKET, items, NO_OPTIONS, 5)
+                second, lambda api: getattr(api.bulk, name)(BUCKET, items, NO_OPTIONS, 5)
             )
 
         def failed(results):

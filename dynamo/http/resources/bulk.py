@@ -11,8 +11,9 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from msgspec.json import Decoder
 
 from dynamo.api.api import Api
+from dynamo.api.bulk import ObjectDelete, ObjectPut
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
-from dynamo.api.objects import DeleteResult, ObjectDelete, ObjectPut, PutResult
+from dynamo.api.objects import DeleteResult, PutResult
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk import (
     KEYS_MAX,
@@ -93,17 +94,17 @@ class BulkRequests:
 
     def get(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Read many keys."""
-        kind = _BulkKind("GET", _GETS, Item, _name_of, self._api.objects.get_many, _render_found)
+        kind = _BulkKind("GET", _GETS, Item, _name_of, self._api.bulk.get_many, _render_found)
         return self._answer(kind, request, target, parse_parameters(query))
 
     def put(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Store many values."""
-        kind = _BulkKind("PUT", _PUTS, PutItem, _put_of, self._api.objects.put_many, _render_stored)
+        kind = _BulkKind("PUT", _PUTS, PutItem, _put_of, self._api.bulk.put_many, _render_stored)
         return self._answer(kind, request, target, parse_parameters(query))
 
     def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Delete many keys."""
-        run = self._api.objects.delete_many
+        run = self._api.bulk.delete_many
         kind = _BulkKind("DELETE", _DELETES, DeleteItem, _delete_of, run, _render_deleted)
         return self._answer(kind, request, target, parse_parameters(query))
 

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from chaos.simulation.world import World
+from dynamo.api.bulk import BulkRequests
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.conflicts import visible_values
@@ -139,3 +140,10 @@ def overheard(objects: Objects, listeners: Listeners) -> Objects:
     objects = copy.copy(objects)
     objects._coordinator = overhearing(objects._coordinator, listeners)
     return objects
+
+
+def overheard_bulk(bulk: BulkRequests, listeners: Listeners) -> BulkRequests:
+    """As `overheard`, for bulk requests."""
+    bulk = copy.copy(bulk)
+    bulk._objects = overheard(bulk._objects, listeners)
+    return bulk

@@ -11,7 +11,8 @@ from typing import Generic, NamedTuple, TypeVar
 from chaos.checkers.recordings.values import incompressible
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World
-from dynamo.api.objects import DeleteResult, ObjectDelete, ObjectPut, PutResult
+from dynamo.api.bulk import ObjectDelete, ObjectPut
+from dynamo.api.objects import DeleteResult, PutResult
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.compression import BODY_BYTES_MIN
 from dynamo.core.ids import NodeId

@@ -20,14 +20,15 @@ from msgspec import structs
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World
 from dynamo.api.api import Api
-from dynamo.api.objects import DeleteResult, Objects, PutResult
+from dynamo.api.bulk import BulkRequests
+from dynamo.api.objects import DeleteResult, PutResult
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.conditions import Condition
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.views import ObjectView
 from dynamo.errors import DynamoError
-from tests.simulation.support.asking import Listeners, Seen, key_of, overheard
+from tests.simulation.support.asking import Listeners, Seen, key_of, overheard, overheard_bulk
 from tests.simulation.support.history import History
 from tests.simulation.support.judge import Begun, Failure, Judge, Terms
 
@@ -180,7 +181,7 @@ class Client:
         terms, timeout_s = self._terms(keys[0]), self._mix.timeout_s
         await self._ask_many(
             [self._judge.begin_get(self._home, key, terms) for key in keys],
-            lambda objects, names: objects.get_many(bucket, names, terms.to_read, timeout_s),
+            lambda bulk, names: bulk.get_many(bucket, names, terms.to_read, timeout_s),
         )
 
     async def put(self, key: str, seen: Seen | None) -> None:
@@ -215,7 +216,7 @@ class Client:
                 )
                 for key in seen
             ],
-            lambda objects, puts: objects.put_many(bucket, puts, terms.to_write, timeout_s),
+            lambda bulk, puts: bulk.put_many(bucket, puts, terms.to_write, timeout_s),
         )
 
     async def delete(self, key: str, seen: Seen | None) -> None:
@@ -238,7 +239,7 @@ class Client:
                 self._judge.begin_delete(self._home, key, seen[key], terms, listeners)
                 for key in seen
             ],
-            lambda objects, deletes: overheard(objects, listeners).delete_many(
+            lambda bulk, deletes: overheard_bulk(bulk, listeners).delete_many(
                 bucket, deletes, terms.to_delete, timeout_s
             ),
         )
@@ -253,11 +254,11 @@ class Client:
     async def _ask_many(
         self,
         begun: Sequence[Begun[Item, T]],
-        request: Callable[[Objects, list[Item]], Coroutine[Any, Any, list[T | DynamoError]]],
+        request: Callable[[BulkRequests, list[Item]], Coroutine[Any, Any, list[T | DynamoError]]],
     ) -> None:
         """Make one bulk request, and judge the result of each key."""
         self._judge.note(f"these {len(begun)} in one request")
-        results = await self._ask(lambda api: request(api.objects, [one.item for one in begun]))
+        results = await self._ask(lambda api: request(api.bulk, [one.item for one in begun]))
         for place, one in enumerate(begun):
             one.end(results[place] if isinstance(results, list) else results)
 

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from dynamo import Client
-from dynamo.api import objects
+from dynamo.api import bulk
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.chunks import forest
@@ -37,13 +37,13 @@ def stored(at):
 
 
 async def test_a_bulk_read_shows_the_members_and_counts_their_size(monkeypatch):
-    monkeypatch.setattr(objects, "BYTES_MAX", 3000)
+    monkeypatch.setattr(bulk, "BYTES_MAX", 3000)
     async with front_end() as at, serving(at.node) as server:
         await at.talk.ask("SADD", "k", *NAMES)
         async with Client([f"http://127.0.0.1:{server.port}"], direct=False) as client:
             [found] = await client.bucket("0", bucket_type="redis").get_many(["k"])
         assert json.loads(found.siblings[0].body) == NAMES
-        views = await at.api.objects.get_many(DATABASES[0], [b"k"] * 3, NO_OPTIONS, 5)
+        views = await at.api.bulk.get_many(DATABASES[0], [b"k"] * 3, NO_OPTIONS, 5)
         assert isinstance(views[-1], ObjectTooLarge)
 
 

@@ -1,0 +1,127 @@
+"""Bulk requests: reads, writes and deletes of several objects of one bucket.
+
+Each key is a request of `objects.py`, with its own result or error. An error that affects all keys
+is raised before any key is touched.
+"""
+
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from msgspec import structs
+
+from dynamo.api.buckets import Buckets
+from dynamo.api.keys import KeyRequest, Keys, Work
+from dynamo.api.objects import DeleteResult, Objects, PutResult
+from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.bulk import BYTES_MAX
+from dynamo.core.datatypes.members.queries import EVERY_MEMBER
+from dynamo.core.ids import Bucket, Key, encode_bucket
+from dynamo.core.lifetimes import lifetime_errors
+from dynamo.core.siblings import Context
+from dynamo.core.values import Value
+from dynamo.core.views import ObjectView
+from dynamo.errors import BadRequest, DynamoError, ObjectTooLarge
+from dynamo.node.requests.batcher import BATCH_KEYS_MAX
+
+# How far a bulk read may exceed its size limit while its keys complete out of order.
+_ANSWER_SLACK_BYTES: Final = 2**22
+
+
+class ObjectPut(NamedTuple):
+    """One write of a bulk request. Its `ttl_s`, if given, overrides the request's."""
+
+    key: bytes
+    value: Value
+    context: Context | None = None
+    ttl_s: float | None = None
+
+
+class ObjectDelete(NamedTuple):
+    """One delete of a bulk request."""
+
+    key: bytes
+    context: Context | None = None
+
+
+class BulkRequests:
+    """Requests for several objects. They take the arguments and raise the errors of `Objects`."""
+
+    def __init__(self, objects: Objects, buckets: Buckets, keys: Keys) -> None:
+        self._objects = objects
+        self._properties = buckets.properties
+        self._keys = keys
+
+    async def get_many(
+        self, bucket: Bucket, names: Sequence[bytes], asked: RequestOptions, timeout_s: float
+    ) -> list[ObjectView | DynamoError]:
+        """Read objects. A key fails if its value would take the answer beyond `BYTES_MAX`."""
+        self._checked_properties(bucket).read_quorum(asked)
+        left_bytes, sizes_bytes = BYTES_MAX, dict[bytes, int]()
+
+        def take(size_bytes: int, beyond_bytes: int = 0) -> None:
+            nonlocal left_bytes
+            if (left_bytes := left_bytes - size_bytes) < -beyond_bytes:
+                raise ObjectTooLarge(
+                    f"an answer holds {BYTES_MAX} bytes of values: ask for this key again, or alone"
+                )
+
+        def make_result(request: KeyRequest[Any]) -> ObjectView:
+            size_bytes = request.size_bytes + (
+                request.query_results.size_bytes if request.query_results else 0
+            )
+            take(sizes_bytes.setdefault(request.key.key, size_bytes), _ANSWER_SLACK_BYTES)
+            return self._objects.count_read(request)
+
+        def get(at: int, left_s: float) -> Work[ObjectView]:
+            take(0)
+            return self._objects.read(
+                Key(*bucket, names[at]), asked, left_s, make_result, queries=(EVERY_MEMBER,)
+            )
+
+        views = await self._keys.many(names, get, timeout_s, admitted=1, is_read=lambda _: True)
+        left_bytes = BYTES_MAX  # count again, now in request order and including repeated keys
+        for at, name in enumerate(names):
+            try:
+                if not isinstance(views[at], DynamoError):
+                    take(sizes_bytes[name])
+            except ObjectTooLarge as error:
+                views[at] = error.with_traceback(None)
+        return views
+
+    async def put_many(
+        self, bucket: Bucket, puts: Sequence[ObjectPut], asked: RequestOptions, timeout_s: float
+    ) -> list[PutResult | DynamoError]:
+        """Store values, each of which replaces what its context covers."""
+        self._checked_properties(bucket).write_quorum(asked)
+
+        def put(at: int, left_s: float) -> Work[PutResult]:
+            name, value, context, ttl_s = puts[at]
+            if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
+                raise BadRequest(f"ttl_s {wrong['ttl_s']}")
+            own = asked if ttl_s is None else structs.replace(asked, ttl_s=ttl_s)
+            return self._objects.put(Key(*bucket, name), value, context, own, left_s)
+
+        names = [one.key for one in puts]
+        return await self._keys.many(names, put, timeout_s, admitted=1, at_once=BATCH_KEYS_MAX)
+
+    async def delete_many(
+        self,
+        bucket: Bucket,
+        deletes: Sequence[ObjectDelete],
+        asked: RequestOptions,
+        timeout_s: float,
+    ) -> list[DeleteResult | DynamoError]:
+        """Delete several keys of a bucket, each as `delete` does."""
+        self._checked_properties(bucket).delete_quorums(asked)
+
+        def delete(at: int, left_s: float) -> Work[DeleteResult]:
+            return self._objects.delete(
+                Key(*bucket, deletes[at].key), deletes[at].context, asked, left_s
+            )
+
+        return await self._keys.many([one.key for one in deletes], delete, timeout_s, admitted=1)
+
+    def _checked_properties(self, bucket: Bucket) -> Properties:
+        properties = self._properties(*bucket)
+        encode_bucket(bucket)  # raises if the bucket's name is too long
+        return properties
