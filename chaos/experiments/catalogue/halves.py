@@ -4,11 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT, ConsistencyMode
-from chaos.experiments.trial.plan import (
-    NODES,
-    LoadSpec,
-    TrialPlan,
-)
+from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
 from chaos.faults.schedule import after_detection
