@@ -317,8 +317,8 @@ def _perform(
     ]
     order = batch.Batch(title, directory, runs)
     if simulated:
-        raise SystemExit(EXIT_STATUS[batch.simulate(order, Console())])
-    raise SystemExit(EXIT_STATUS[asyncio.run(_until_told(batch.perform(order, Console())))])
+        raise SystemExit(EXIT_STATUS[batch.simulate_batch(order, Console())])
+    raise SystemExit(EXIT_STATUS[asyncio.run(_until_told(batch.run_batch(order, Console())))])
 
 
 async def _until_told(work: Coroutine[None, None, Verdict]) -> Verdict:

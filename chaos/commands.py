@@ -70,7 +70,7 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     """
     names = [f"n{number}" for number in range(1, nodes + 1)]
     try:
-        faults = [Fault.parse(one).among(names) for one in words]
+        faults = [Fault.parse(one).resolve_nodes(names) for one in words]
     except SettingError as error:
         hint = "" if all(" " in one for one in words) else "; put its words in quotes"
         raise click.BadParameter(f"{error}{hint}", param_hint="--fault") from None

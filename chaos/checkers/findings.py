@@ -258,7 +258,7 @@ def measure(group: str = "", /, **numbers: float | None) -> list[Measurement]:
     return [Measurement(name, number, group=group) for name, number in numbers.items()]
 
 
-def observe(template: str, /, **values: object) -> Observation:
+def make_observation(template: str, /, **values: object) -> Observation:
     """An observation with these values."""
     return Observation(template, values)
 

@@ -68,7 +68,7 @@ class Cluster(ABC):
         Raises:
             SettingError: the fault is invalid, or these nodes cannot suffer it.
         """
-        fault = fault.among(self.nodes, self.clients)
+        fault = fault.resolve_nodes(self.nodes, self.clients)
         if reason := self.why_impossible(fault):
             raise SettingError(f"`{fault}` is not possible here: {reason}")
         self.faults.begin(key, fault, self.nodes, self.clients)
@@ -101,7 +101,7 @@ class Cluster(ABC):
             MeshError, ClusterError: a link or a disk cannot be changed.
         """
         from_s = self._clock_s()
-        wanted = {node: self.faults.on_node(node) for node in self.nodes}
+        wanted = {node: self.faults.faults_of_node(node) for node in self.nodes}
         changed = [n for n in wanted if n in also or wanted[n] != self._requested.get(n, {})]
         self._requested = dict(wanted)
         link_bounds = await self._apply_to_links()
@@ -121,7 +121,7 @@ class Cluster(ABC):
 
     async def _apply_to_node(self, node: str, *, revives: bool) -> None:
         async with self._node_locks[node]:
-            before, wanted = self._applied.get(node, {}), self.faults.on_node(node)
+            before, wanted = self._applied.get(node, {}), self.faults.faults_of_node(node)
             if self.state_of(node) is ProcessState.DIED and not (revives or _are_deadly(wanted)):
                 return  # a restart would hide the crash
             self._applied[node] = wanted

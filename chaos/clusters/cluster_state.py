@@ -23,7 +23,7 @@ _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
 
 
-class ShownNode(Struct, frozen=True):
+class NodeSummary(Struct, frozen=True):
     """A node's HTTP address, and its `ProcessState`."""
 
     url: str
@@ -42,7 +42,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         bad_disks: the nodes with a fault of the disk, which may act like nodes that are down.
     """
 
-    nodes: Mapping[str, ShownNode]
+    nodes: Mapping[str, NodeSummary]
     cuts: Sequence[Pair] = ()
     delays: Sequence[tuple[str, str, int]] = ()
     others: Sequence[str] = ()
@@ -53,19 +53,19 @@ class ClusterState(Struct, frozen=True, kw_only=True):
     @classmethod
     def of(cls, nodes: Mapping[str, tuple[str, str]], faults: ActiveFaults) -> Self:
         """The state of nodes, each given with its address and `ProcessState`, under faults."""
-        cuts, delays = faults.cuts(), faults.by_direction(["delay"])
+        cuts, delays = faults.cut_directions(), faults.faults_by_direction(["delay"])
         unsteady = {
             (link.source, link.target)
             for kind in kinds_in(FaultScope.TRAFFIC)
-            for direction, fault in faults.by_direction([kind]).items()
+            for direction, fault in faults.faults_by_direction([kind]).items()
             if kind != "delay" or fault.delay_ms + fault.jitter_ms > _HARMLESS_DELAY_MS
             for link, _ in direction.streams
         }
         of_links = (fault for fault, _ in faults if fault.scope is FaultScope.TRAFFIC)
-        of_nodes = [(node, one) for node in nodes for one in faults.on_node(node).values()]
+        of_nodes = [(node, one) for node in nodes for one in faults.faults_of_node(node).values()]
         others = [*of_links, *(replace(one, groups=((node,),)) for node, one in of_nodes)]
         return cls(
-            nodes={name: ShownNode(*node) for name, node in nodes.items()},
+            nodes={name: NodeSummary(*node) for name, node in nodes.items()},
             cuts=sorted({(one.source, one.target) for of_kind in cuts.values() for one in of_kind}),
             delays=sorted((one.source, one.target, f.delay_ms) for one, f in delays.items()),
             others=[

@@ -149,7 +149,7 @@ class ClusterControl:
         faults = "; ".join(state.describe_faults()) or "All nodes reach each other"
         if not state.serving:
             return f"{faults}. No node serves."
-        primaries = await self.observer.primaries(state.serving[0])
+        primaries = await self.observer.read_primaries(state.serving[0])
         return f"{faults}. {state.describe_quorums(primaries)}"
 
     # -- faults ----------------------------------------------------------------------------------
@@ -157,7 +157,11 @@ class ClusterControl:
     async def inject(self, fault: Fault, key: object = None) -> str:
         """Begin a fault, which `undo(key)` ends. Without a key, it replaces faults of its kind."""
         async with self._one_at_a_time():
-            down = [node for node in fault.among(self.nodes).nodes if self.nodes[node].pid is None]
+            down = [
+                node
+                for node in fault.resolve_nodes(self.nodes).nodes
+                if self.nodes[node].pid is None
+            ]
             if fault.kind == "pause" and down:
                 raise SettingError(f"{down[0]} does not run, so it cannot pause; start it first")
             await self._cluster.inject(fault, key)
@@ -191,15 +195,15 @@ class ClusterControl:
         """End all faults, start all nodes, and wait until all replicas are equal."""
         async with self._one_at_a_time():
             faults, state = self._cluster.faults, self.show()
-            before = await self.observer.figures(state.serving)
+            before = await self.observer.read_stats(state.serving)
             # A refill counts as anti-entropy too, and a paused node cannot say what it has counted.
             uncounted = {node for node, of in before.items() if of["refill_nodes_left"]} | {
-                node for node in self.nodes if faults.on_node(node).keys() & _UNCOUNTED_KINDS
+                node for node in self.nodes if faults.faults_of_node(node).keys() & _UNCOUNTED_KINDS
             }
             faults.end()
             description = await self._repair(self.nodes, reports_conflicts=False)
             await self._cluster.wait_until_equal()
-            after = await self.observer.figures(self.nodes.keys() - uncounted)
+            after = await self.observer.read_stats(self.nodes.keys() - uncounted)
             by_trees, by_reads = (
                 _count_increase(before, after, names) for names in _REPAIR_FIGURES
             )
@@ -236,7 +240,7 @@ class ClusterControl:
             finally:
                 self._added += len(self.nodes) - before
             await self._wait_for_move()
-            primaries = await self.observer.primaries(node.name)
+            primaries = await self.observer.read_primaries(node.name)
             share = f"{sum(node.name in replicas for replicas in primaries)} of {len(primaries)}"
             url = self.url(node.name)
             description = (
@@ -302,7 +306,7 @@ class ClusterControl:
 
     async def _require_proxies(self) -> None:
         try:
-            await self._mesh.states()
+            await self._mesh.read_link_states()
         except MeshError as error:
             raise ServerMissing(
                 f"the network between the nodes has failed ({error}); stop the cluster and start it"
@@ -321,19 +325,19 @@ class ClusterControl:
         with siblings. Reading those repairs replicas. `also` is as in `Cluster.apply`.
         """
         try:
-            before = await self.observer.figures(self.show().serving)
+            before = await self.observer.read_stats(self.show().serving)
         finally:
             await self._cluster.apply(also)
         ON_CHANGE_APPLIED.get()()
         await self._cluster.wait_for_handoff()
         state = self.show()
-        after = await self.observer.figures(state.serving)
+        after = await self.observer.read_stats(state.serving)
         delivered = _count_increase(before, after, ["hints_delivered_total"])
         lines = [
             await self.describe() if state.describe_faults() else "All nodes reach each other."
         ]
         lines.append(f"{pluralize(delivered, 'hint was', 'hints were')} delivered.")
-        held = [sum((await self.observer.hints(node)).values()) for node in state.serving]
+        held = [sum((await self.observer.count_hints(node)).values()) for node in state.serving]
         if waiting := sum(held):
             lines.append(f"{pluralize(waiting, 'hint still waits', 'hints still wait')}.")
         if reports_conflicts and len(state.sides) == 1:

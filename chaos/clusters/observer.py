@@ -66,11 +66,11 @@ class Observer:
         """The client that asks this node, and no other."""
         return self._clients[node]
 
-    async def figures(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
+    async def read_stats(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
         """The numbers in `/stats` of each node that answers, and how many nodes it sees `up`."""
 
         async def of(node: str) -> dict[str, float]:
-            stats, up = await asyncio.gather(self.client(node).stats(), self.up(node))
+            stats, up = await asyncio.gather(self.client(node).stats(), self.read_members_up(node))
             numbers = {
                 name: value
                 for name, value in stats.items()
@@ -80,7 +80,7 @@ class Observer:
 
         return await self._of_each(nodes, of)
 
-    async def up(self, node: str) -> frozenset[str]:
+    async def read_members_up(self, node: str) -> frozenset[str]:
         """The members that a node takes to be up, itself included.
 
         Raises:
@@ -88,7 +88,7 @@ class Observer:
         """
         return await self._named(node, "opinion", "up")
 
-    async def members(self, node: str) -> frozenset[str]:
+    async def read_members(self, node: str) -> frozenset[str]:
         """The members that a node knows, up or down.
 
         Raises:
@@ -101,17 +101,17 @@ class Observer:
         members = cast("Sequence[Mapping[str, object]]", report["members"])
         return frozenset(_names(node, [m for m in members if m[field] == value]))
 
-    async def hints(self, node: str) -> dict[str, int]:
+    async def count_hints(self, node: str) -> dict[str, int]:
         """How many hints a node holds, by the node that they are for. Raises `DynamoError`."""
         held = parse_report(await self.client(node).hints(), Hints).hints
         return {kept.target: kept.hints for kept in held if kept.hints}
 
-    async def primaries(self, node: str) -> list[Sequence[str]]:
-        """Like `replicas`, but only as many as a bucket has by default."""
+    async def read_primaries(self, node: str) -> list[Sequence[str]]:
+        """Like `read_replica_nodes`, but only as many as a bucket has by default."""
         n_val = parse_report(await self.client(node).ring(), RingTable).n_val
-        return [replicas[:n_val] for replicas in await self.replicas(node)]
+        return [replicas[:n_val] for replicas in await self.read_replica_nodes(node)]
 
-    async def replicas(self, node: str) -> Sequence[Sequence[str]]:
+    async def read_replica_nodes(self, node: str) -> Sequence[Sequence[str]]:
         """The nodes that serve each partition, as a node sees it.
 
         Raises:
@@ -122,7 +122,9 @@ class Observer:
         except DynamoError as error:
             raise ClusterError(f"{node} does not tell the placement: {error}") from error
 
-    async def locate(self, places: Iterable[ObjectKey], *nodes: str) -> tuple[Placement, ...]:
+    async def locate_objects(
+        self, places: Iterable[ObjectKey], *nodes: str
+    ) -> tuple[Placement, ...]:
         """Where objects belong, as the first of the nodes of each region sees it.
 
         Raises:
@@ -144,7 +146,7 @@ class Observer:
         except DynamoError as error:
             raise ClusterError(f"the cluster does not say where keys belong: {error}") from error
 
-    async def dump(
+    async def dump_replicas(
         self,
         nodes: Sequence[str],
         places: Sequence[ObjectKey],
@@ -168,7 +170,7 @@ class Observer:
             raise ClusterError(f"a node does not say what it holds: {error!r}") from error
         return tuple(state for states in found for state in states)
 
-    async def divergent(
+    async def count_divergent_objects(
         self, places: Iterable[ObjectKey], primaries: Mapping[ObjectKey, Sequence[str]]
     ) -> int | None:
         """How many of the objects differ between those of their primaries that answer."""
@@ -181,14 +183,16 @@ class Observer:
             return sum(await _few_at_once(places, differs))
         return None
 
-    async def holders(self, place: ObjectKey, nodes: Iterable[str]) -> dict[str, tuple[bool, bool]]:
+    async def find_key_holders(
+        self, place: ObjectKey, nodes: Iterable[str]
+    ) -> dict[str, tuple[bool, bool]]:
         """For each node that answers: whether it has a copy of an object, and whether a hint."""
         found = await self._of_each(nodes, lambda node: self._local(node, place))
         return {node: (bool(one["digest"]), bool(one["hints"])) for node, one in found.items()}
 
-    async def all_equal(self, nodes: Sequence[str]) -> bool:
+    async def are_replicas_equal(self, nodes: Sequence[str]) -> bool:
         """Whether no hint or orphan is kept, and the hash trees of all replicas are equal."""
-        figures = await self.figures(nodes)
+        figures = await self.read_stats(nodes)
         # `--node-command` may start a release that does not count orphans.
         is_left = any(of["hints_held"] or of.get("orphan_partitions") for of in figures.values())
         if is_left or len(figures) < len(nodes):

@@ -20,12 +20,14 @@ Expectation = Callable[[Sequence[Trial]], Findings]
 """Measures something in all trials, and reports it as outcomes, measurements and tables."""
 
 
-def each_trial(conclude: Callable[[Trial], Iterable[Finding]]) -> Expectation:
+def conclude_each_trial(conclude: Callable[[Trial], Iterable[Finding]]) -> Expectation:
     """An expectation that concludes from each trial, and marks measurements with its name."""
     return lambda trials: collect_findings(collect_findings(conclude(t), t.name) for t in trials)
 
 
-def all_trials(conclude: Callable[[Sequence[Trial]], Iterable[Finding]]) -> Expectation:
+def conclude_from_all_trials(
+    conclude: Callable[[Sequence[Trial]], Iterable[Finding]],
+) -> Expectation:
     """An expectation that concludes from all trials together."""
     return lambda trials: collect_findings(conclude(trials))
 

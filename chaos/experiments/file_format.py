@@ -195,9 +195,9 @@ class ExperimentFile(Struct, frozen=True):
         """The names of the nodes: n1, n2, ..."""
         return tuple(f"n{number}" for number in range(1, self.nodes + 1))
 
-    def spec(self, timed: FaultTable) -> Fault:
+    def make_fault(self, timed: FaultTable) -> Fault:
         """Parse one of the file's faults. The nodes that a split omits become one more side."""
-        return Fault.parse(timed.fault).among(self.names)
+        return Fault.parse(timed.fault).resolve_nodes(self.names)
 
 
 _PLACES: Final[Mapping[type[Struct], str]] = {
@@ -216,7 +216,7 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
     file = _converted(ExperimentFile, tables, "")
     for number, timed in enumerate(file.faults, start=1):
         try:
-            fault = file.spec(timed)
+            fault = file.make_fault(timed)
         except SettingError as error:
             raise SettingError(f"[[faults]] number {number}: {error}") from None
         if fault.has_no_effect:
@@ -233,7 +233,7 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
     if len(staying) < N or file.members.through not in staying:
         raise SettingError(f"[members]: {N} members must stay, and `through` must be one of them")
     for (first, a), (second, b) in combinations(enumerate(file.faults, start=1), 2):
-        one, other = file.spec(a), file.spec(b)
+        one, other = file.make_fault(a), file.make_fault(b)
         is_at_once = a.at_s < b.at_s + b.lasts_s and b.at_s < a.at_s + a.lasts_s
         shared = sorted({*one.nodes} & {*other.nodes})
         if (

@@ -9,7 +9,7 @@ from typing import ClassVar, Final
 
 import msgspec
 
-from chaos.checkers.findings import Finding, Table, observe
+from chaos.checkers.findings import Finding, Table, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial
@@ -21,7 +21,7 @@ from chaos.checkers.support.messages import join_words
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import select_conflicts
 from chaos.clusters.cluster import OLD_DISKS_REFUSED
-from chaos.experiments.experiment import Expectation, Experiment, each_trial
+from chaos.experiments.experiment import Expectation, Experiment, conclude_each_trial
 from chaos.experiments.file_format import ExperimentFile, FaultTable, Quorum
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.moves import check_move, measure_phases
@@ -96,12 +96,12 @@ class FileExperiment(Experiment):
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         if self.file.each_cut:
             return tuple(self._plan(cut, f"links {PAST[CutKind(cut)]}", cut) for cut in cuts)
-        title = "; ".join(str(self.file.spec(timed)) for timed in self.file.faults)
+        title = "; ".join(str(self.file.make_fault(timed)) for timed in self.file.faults)
         return (self._plan("faults", title, preferred_cut(cuts)),)
 
     def _plan(self, name: str, title: str, how: str) -> TrialPlan:
         file, members = self.file, self.file.members
-        specs = [file.spec(timed) for timed in file.faults]
+        specs = [file.make_fault(timed) for timed in file.faults]
         splits = [fault.groups for fault in specs if fault.kind == "split"] or [(file.names,)]
         groups = [*map(tuple, parse_groups(file.clients, file.names) or splits[0])]
         sides = dict(zip(ascii_uppercase if groups[1:] else ["all"], groups, strict=False))
@@ -158,13 +158,14 @@ def build_experiment(
     file: ExperimentFile, *, name: str, number: str = "", path: str = "", text: str = ""
 ) -> FileExperiment:
     """Build the experiment that a validated file describes."""
-    faults = [file.spec(timed) for timed in file.faults]
+    faults = [file.make_fault(timed) for timed in file.faults]
     expected = [
         _expectation(one, measure) for one in file.quorums for measure in one.expect.ranges()
     ]
     is_predictable = _is_noticeable(file) and not _changes_members(file)
     expectations: dict[Expectation, object] = {
-        each_trial(partial(_as_expected, quorums=file.quorums)): "costs" in file.report or expected,
+        conclude_each_trial(partial(_as_expected, quorums=file.quorums)): "costs" in file.report
+        or expected,
         check_predicted_availability: "availability" in file.report and is_predictable,
         measure_stale_reads: "stale-reads" in file.report and is_predictable,
         check_move: _changes_members(file),
@@ -211,12 +212,12 @@ def _caption(file: ExperimentFile, timed: FaultTable) -> str:
     after = f"After {timed.at_s:g} s, for" if timed.at_s else "For"
     lasts = f"{timed.lasts_s:g} s" if timed.lasts_s else "a moment"
     trigger = KillTrigger[timed.trigger.upper()]
-    return f"{after} {lasts}, {file.spec(timed).sentence}{trigger}."
+    return f"{after} {lasts}, {file.make_fault(timed).sentence}{trigger}."
 
 
 def _is_noticeable(file: ExperimentFile) -> bool:
     times = {(timed.at_s, timed.lasts_s) for timed in file.faults}
-    faults = [file.spec(timed) for timed in file.faults]
+    faults = [file.make_fault(timed) for timed in file.faults]
     hows = {fault.how for fault in faults if fault.scope is FaultScope.CUT}
     return len(times) == 1 >= len(hows) and all(one.kind in _PREDICTABLE_KINDS for one in faults)
 
@@ -238,7 +239,7 @@ def _as_expected(trial: Trial, quorums: Sequence[Quorum]) -> Iterator[Finding]:
         rows.append({"mode": quorum.mode.name} | {n: (shares[n], len(outcomes[n])) for n in shares})
         if clauses := [f"{{{n}_percent}} of {_MEASURES[n]}" for n in shares if outcomes[n]]:
             numbers = {f"{name}_percent": share for name, share in shares.items()}
-            yield observe(
+            yield make_observation(
                 f"With {{mode}}, {join_words(clauses)}.", mode=quorum.mode.name, **numbers
             )
         for name, (least, most) in quorum.expect.ranges().items():

@@ -68,15 +68,17 @@ class ActiveFaults:
         if source or target:
             sides = parse_groups([source, target] if target else [source], nodes)
             between = links.split(sides if target else [*sides, [*nodes, *clients]])
-            targets = {one for traffic in TrafficKind for one in links.only(traffic, between)}
+            targets = {
+                one for traffic in TrafficKind for one in links.narrow_to_traffic(traffic, between)
+            }
             targets.update(() if target else sides[0])
         self.end(KINDS.keys() - kinds_in(FaultScope.PROCESS), targets)
 
-    def on_node(self, node: str) -> dict[str, Fault]:
+    def faults_of_node(self, node: str) -> dict[str, Fault]:
         """The faults of one node, by kind."""
         return {fault.kind: fault for fault, targets in self if node in targets}
 
-    def by_direction(self, kinds: Sequence[str]) -> dict[Direction, Fault]:
+    def faults_by_direction(self, kinds: Sequence[str]) -> dict[Direction, Fault]:
         """For each affected direction, the newest fault of these kinds, unless it has no effect."""
         newest = {one: fault for fault, targets in self if fault.kind in kinds for one in targets}
         return {
@@ -85,7 +87,7 @@ class ActiveFaults:
             if isinstance(target, Direction) and not fault.has_no_effect
         }
 
-    def cuts(self) -> dict[CutKind, set[Direction]]:
+    def cut_directions(self) -> dict[CutKind, set[Direction]]:
         """The directions that are cut, by what happens to their bytes."""
         found: dict[CutKind, set[Direction]] = {}
         for fault, targets in self:
@@ -98,12 +100,12 @@ class ActiveFaults:
         """What all faults together do to these links."""
         toxics: dict[Link, dict[str, Toxic]] = {}
         for kind in kinds_in(FaultScope.TRAFFIC):
-            for direction, fault in sorted(self.by_direction([kind]).items()):
+            for direction, fault in sorted(self.faults_by_direction([kind]).items()):
                 for link, stream in direction.streams:
                     if link in existing and (toxic := fault.make_toxic(stream)):
                         toxics.setdefault(link, {})[f"{kind}_{stream}"] = toxic
         refused = frozenset[Link]()
-        for how, directions in self.cuts().items():
+        for how, directions in self.cut_directions().items():
             effect = links.cut(directions, how, existing)
             refused |= effect.refused
             for link, named in effect.toxics.items():

@@ -1,9 +1,9 @@
 """A fault as a value, with its words, its parser and its sentence. `kinds.py` has the table.
 
-fault = Fault.parse("split n1,n2").among(["n1", "n2", "n3", "n4", "n5"])
+fault = Fault.parse("split n1,n2").resolve_nodes(["n1", "n2", "n3", "n4", "n5"])
 str(fault)        # split n1,n2 n3,n4,n5
 fault.sentence    # n1 and n2 are cut off from n3, n4 and n5
-fault.call        # split("n1,n2", "n3,n4,n5")
+fault.python_call        # split("n1,n2", "n3,n4,n5")
 """
 
 import json
@@ -107,7 +107,7 @@ class Fault:
         return " ".join(words)
 
     @property
-    def call(self) -> str:
+    def python_call(self) -> str:
         """The Python source of the fixture call that injects this fault, such as `kill("n1")`."""
         arguments = [json.dumps(",".join(group)) for group in self.groups]
         for name, value in self._written_options.items():
@@ -171,7 +171,7 @@ class Fault:
         """The same fault of nodes, once for each of its nodes."""
         return [replace(self, groups=((node,),)) for node in self.nodes]
 
-    def among(self, nodes: Collection[str], clients: Collection[str] = ()) -> Self:
+    def resolve_nodes(self, nodes: Collection[str], clients: Collection[str] = ()) -> Self:
         """Validate the fault for a cluster of `nodes`. Nodes that a split omits become a new side.
 
         Raises:
@@ -193,18 +193,18 @@ class Fault:
         self, nodes: Collection[str], clients: Collection[str] = ()
     ) -> frozenset[Direction]:
         """The directions that a fault of links affects; none for a fault of nodes."""
-        sides = self.among(nodes, clients).groups
+        sides = self.resolve_nodes(nodes, clients).groups
         if not self.is_of_links:
             return frozenset()
         if self.kind == "ring":
             return links.majorities_ring(self.nodes)
         if self.kind == "lose-replies":
-            return links.only(TrafficKind.REPLIES, links.one_way(self.nodes, clients))
+            return links.narrow_to_traffic(TrafficKind.REPLIES, links.one_way(self.nodes, clients))
         if len(sides) == 1:
             sides = (*sides, tuple(node for node in nodes if node not in self.nodes))
         found = links.one_way(*sides) if self.one_way else links.split(sides)
         at_nodes = (one for one in found if one.source in nodes or one.target in nodes)
-        return links.only(TrafficKind(self.only or TrafficKind.ALL), at_nodes)
+        return links.narrow_to_traffic(TrafficKind(self.only or TrafficKind.ALL), at_nodes)
 
 
 def _phrases(fault: Fault) -> dict[str, str]:

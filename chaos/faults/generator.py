@@ -33,16 +33,16 @@ class FaultTarget(NamedTuple):
     asked: Sequence[str] = ()
 
     @classmethod
-    def at_random(cls, rng: Random, nodes: Sequence[str]) -> "FaultTarget":
+    def draw_at_random(cls, rng: Random, nodes: Sequence[str]) -> "FaultTarget":
         """A target where no request is known: one node, drawn evenly."""
         node = rng.choice(nodes)
         return cls(rng, nodes, node, [node], nodes)
 
-    def group(self, names: Collection[str]) -> Group:
+    def in_cluster_order(self, names: Collection[str]) -> Group:
         """These nodes, in the cluster's order."""
         return tuple(node for node in self.nodes if node in names)
 
-    def all_but(self, *names: str) -> list[str]:
+    def nodes_except(self, *names: str) -> list[str]:
         """The other nodes."""
         return [node for node in self.nodes if node not in names]
 
@@ -50,11 +50,13 @@ class FaultTarget(NamedTuple):
         """Draw the nodes to break: the node that gets the request, or some primaries of its key."""
         if self.rng.random() < 0.5:
             return (self.node,)
-        return self.group(self.rng.sample(self.primaries, self.rng.randint(1, len(self.primaries))))
+        return self.in_cluster_order(
+            self.rng.sample(self.primaries, self.rng.randint(1, len(self.primaries)))
+        )
 
     def split_off(self, side: Collection[str]) -> Fault:
         """The split between these nodes and the others, with the smaller side first."""
-        sides = self.group(side), self.group(self.all_but(*side))
+        sides = self.in_cluster_order(side), self.in_cluster_order(self.nodes_except(*side))
         return Fault("split", tuple(sorted(sides, key=len)))
 
 
@@ -67,7 +69,7 @@ Shape = Callable[[FaultTarget], Fault]
 def _separate_clients(aim: FaultTarget) -> Fault:
     """A split into about equal halves, which separates two nodes that clients send to."""
     asked = [node for node in aim.asked if node != aim.node]
-    rest = aim.all_but(aim.node, aim.rng.choice(asked or aim.all_but(aim.node)))
+    rest = aim.nodes_except(aim.node, aim.rng.choice(asked or aim.nodes_except(aim.node)))
     count = (len(rest) + aim.rng.randint(0, 1)) // 2
     sides = [[aim.node, *aim.rng.sample(rest, count)] for _ in range(4)]
     # Prefer a split with a primary of the key on each side, since a client may decline to update a
@@ -76,7 +78,7 @@ def _separate_clients(aim: FaultTarget) -> Fault:
 
 
 def _other_primaries(aim: FaultTarget) -> Group:
-    return aim.group({*aim.primaries} - {aim.node} or aim.all_but(aim.node))
+    return aim.in_cluster_order({*aim.primaries} - {aim.node} or aim.nodes_except(aim.node))
 
 
 def _cut_one_way(aim: FaultTarget) -> Fault:
@@ -104,20 +106,20 @@ def _cut_pair(aim: FaultTarget) -> Fault:
 def _isolate(aim: FaultTarget) -> Fault:
     """A node that hears nobody, or is heard by nobody, or both."""
     node, lost = aim.rng.choice(aim.nodes), aim.rng.choice(["in", "out", "both"])
-    sides = [aim.all_but(node), [node]] if lost == "in" else [[node], aim.all_but(node)]
+    sides = [aim.nodes_except(node), [node]] if lost == "in" else [[node], aim.nodes_except(node)]
     return Fault.of("cut", *sides, one_way=lost != "both")
 
 
 def _split_anywhere(aim: FaultTarget) -> Fault:
     """Two sides that do not reach each other, or of which one does not reach the other."""
     side = aim.rng.sample(aim.nodes, aim.rng.randrange(1, len(aim.nodes)))
-    return Fault.of("cut", side, aim.all_but(*side), one_way=aim.rng.random() < 0.3)
+    return Fault.of("cut", side, aim.nodes_except(*side), one_way=aim.rng.random() < 0.3)
 
 
 def _bridge(aim: FaultTarget) -> Fault:
     """Two sides, and one node that reaches both."""
     _, *others = aim.rng.sample(aim.nodes, len(aim.nodes))
-    return Fault.of("cut", others[::2], aim.group(others[1::2]))
+    return Fault.of("cut", others[::2], aim.in_cluster_order(others[1::2]))
 
 
 def _ring(aim: FaultTarget) -> Fault:
@@ -164,7 +166,7 @@ _AIMED_SHAPES: Final = (
 )
 
 
-def shapes_of(kinds: Collection[str]) -> list[WeightedShape]:
+def select_fault_shapes(kinds: Collection[str]) -> list[WeightedShape]:
     """The shapes that draw faults of these kinds."""
     has_shape = {shape.kind for shape in _AIMED_SHAPES}
     plain = [WeightedShape(kind, 2, _for_one_node(kind)) for kind in KINDS if kind not in has_shape]

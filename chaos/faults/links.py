@@ -232,7 +232,9 @@ def one_way(sources: Iterable[str], targets: Collection[str]) -> frozenset[Direc
     return frozenset(Direction(s, t) for s in sources for t in targets if s != t)
 
 
-def only(traffic: TrafficKind, directions: Iterable[Direction]) -> frozenset[Direction]:
+def narrow_to_traffic(
+    traffic: TrafficKind, directions: Iterable[Direction]
+) -> frozenset[Direction]:
     """The same directions, narrowed to their requests or their replies."""
     return frozenset(direction._replace(carries=traffic) for direction in directions)
 

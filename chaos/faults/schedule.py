@@ -49,12 +49,12 @@ class ScheduledFault:
         return self.at_s + self.lasts_s
 
 
-def after_detection(fault: Fault, lasts_s: float = 6.0) -> ScheduledFault:
+def schedule_after_detection(fault: Fault, lasts_s: float = 6.0) -> ScheduledFault:
     """A fault that lasts so long once every node has noticed it."""
     return ScheduledFault(fault, lasts_s, after_detection=True)
 
 
-def stutter(nodes: Sequence[str], at_s: float = 0.0) -> tuple[ScheduledFault, ...]:
+def schedule_short_pauses(nodes: Sequence[str], at_s: float = 0.0) -> tuple[ScheduledFault, ...]:
     """Pauses in turn: longer than a replica may take, and shorter than a client waits."""
     return tuple(
         ScheduledFault(Fault.of("pause", node), 0.7, at_s=at_s + turn * STUTTER_PERIOD_S)

@@ -9,7 +9,7 @@ from chaos.checkers.history.judging import LEVELS, HistoryOutcomes, verdict_for_
 from chaos.checkers.history.reading import History
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.report.sentences import describe_outcome
-from chaos.report.words import printable
+from chaos.report.words import make_printable
 from dynamo.core.reports.wording import pluralize
 
 _SIGNS: Final = {
@@ -26,7 +26,7 @@ def show_history_verdict(
     """Print the verdict on the file `name`, for a store that promises one of `LEVELS`."""
     sign, verdict, colour = _SIGNS[verdict_for_level(judged, level)]
     title = Text(f"{sign} {verdict} ", style=f"bold {colour}")
-    title.append(printable(f"{name}: {_size(history)}"), style="bold")
+    title.append(make_printable(f"{name}: {_size(history)}"), style="bold")
     console.print(title, soft_wrap=True)
     decisive = [outcome for outcome in judged.rules if outcome.rule in LEVELS[level]]
     others = [outcome for outcome in judged.rules if outcome.rule not in LEVELS[level]]
@@ -52,7 +52,7 @@ def _size(history: History) -> str:
 def _show_rule(console: Console, outcome: RuleOutcome) -> None:
     sign, _, colour = _SIGNS[outcome.verdict]
     console.print(Text(sign, style=colour).append(f" {outcome.rule}", style="not dim"))
-    for line in Text(printable(describe_outcome(outcome)), style="dim").wrap(
+    for line in Text(make_printable(describe_outcome(outcome)), style="dim").wrap(
         console, console.width - 2
     ):
         line.rstrip()

@@ -17,7 +17,7 @@ from chaos.checkers.recordings.recording import Action, Operation, Outcome, Reco
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support import counters
 from chaos.checkers.support.messages import join_words, key_path
-from chaos.checkers.support.spans import outer_span
+from chaos.checkers.support.spans import possible_fault_span
 from chaos.report.words import shorten
 from dynamo.core.reports.wording import pluralize
 
@@ -174,7 +174,7 @@ class _Case:
         active = [
             one.description
             for one in self.trial.head.faults
-            if outer_span(one).contains(then.from_s)
+            if possible_fault_span(one).contains(then.from_s)
         ]
         text = [f"In force: {'; '.join(active)}." if active else "No fault was in force."]
         changes = self._changes()

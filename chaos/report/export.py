@@ -10,7 +10,7 @@ from chaos.checkers.findings import Judgement
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.report.sentences import describe_comparison, describe_findings, describe_outcome
 from chaos.report.tables import format_table
-from chaos.report.words import explain_verdict, label_of, printable, unit_of
+from chaos.report.words import explain_verdict, label_of, make_printable, unit_of
 
 
 def encode_summary(judgement: Judgement) -> bytes:
@@ -39,18 +39,20 @@ def encode_junit(judgement: Judgement) -> bytes:
     cases = list(_cases(judgement))
     suite = ElementTree.Element(
         "testsuite",
-        name=printable(f"chaos {judgement.experiment}"),
+        name=make_printable(f"chaos {judgement.experiment}"),
         tests=str(len(cases)),
         failures=str(sum(_is_failure(case, judgement) for case in cases)),
         errors=str(sum(case.verdict is Verdict.INVALID for case in cases)),
         skipped=str(sum(_is_skipped(case, judgement) for case in cases)),
-        timestamp=printable(judgement.started_at),
+        timestamp=make_printable(judgement.started_at),
     )
     properties = ElementTree.SubElement(suite, "properties")
     facts = {"seed": str(judgement.seed), "command": judgement.command, **judgement.versions}
     facts |= {"simulated": "true"} if judgement.simulated else {}
     for name, value in facts.items():
-        ElementTree.SubElement(properties, "property", name=printable(name), value=printable(value))
+        ElementTree.SubElement(
+            properties, "property", name=make_printable(name), value=make_printable(value)
+        )
     for case in cases:
         _add(suite, case, judgement)
     document: bytes = ElementTree.tostring(suite, encoding="utf-8", xml_declaration=True)
@@ -79,9 +81,9 @@ def _is_failure(case: RuleOutcome, judgement: Judgement) -> bool:
 def _add(suite: ElementTree.Element, case: RuleOutcome, judgement: Judgement) -> None:
     place = ".".join(part for part in ("chaos", judgement.experiment, case.trial) if part)
     element = ElementTree.SubElement(
-        suite, "testcase", classname=printable(place), name=printable(case.rule)
+        suite, "testcase", classname=make_printable(place), name=make_printable(case.rule)
     )
-    message = printable(describe_outcome(case))
+    message = make_printable(describe_outcome(case))
     if _is_skipped(case, judgement):
         ElementTree.SubElement(element, "skipped", message=message)
     elif case.verdict is Verdict.FAIL:

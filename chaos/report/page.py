@@ -27,7 +27,7 @@ from chaos.report.words import (
     format_error,
     format_number,
     label_of,
-    printable,
+    make_printable,
     unit_of,
 )
 from dynamo.core.reports.wording import pluralize
@@ -113,7 +113,9 @@ def _is_of_run(figure: Measurement, recording: Recording) -> bool:
 
 def _printable(value: object) -> object:
     """Remove unprintable characters from all text that is not our own markup."""
-    return printable(value) if isinstance(value, str) and not isinstance(value, Markup) else value
+    return (
+        make_printable(value) if isinstance(value, str) and not isinstance(value, Markup) else value
+    )
 
 
 def _picture(chart: Chart) -> _Picture:

@@ -17,7 +17,7 @@ from matplotlib.figure import Figure
 
 from chaos.checkers.recordings.recording import Outcome
 from chaos.report.tables import TextTable
-from chaos.report.words import printable
+from chaos.report.words import make_printable
 
 INK = "#1f2933"
 MUTED = "#66707c"
@@ -132,7 +132,7 @@ class Tooltips:
             text = ", ".join(f"{column}: {cell}" for column, cell in text.items())
         gid = f"tip{len(self.by_gid)}"
         artist.set_gid(gid)
-        self.by_gid[gid] = printable(text)
+        self.by_gid[gid] = make_printable(text)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

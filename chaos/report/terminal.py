@@ -25,7 +25,7 @@ from chaos.report.words import (
     format_error,
     format_number,
     label_of,
-    printable,
+    make_printable,
     unit_of,
 )
 
@@ -64,9 +64,8 @@ def show_overview(
     for judgement in judgements:
         table.add_row(_verdict(judgement))
         if judgement.verdict is not Verdict.PASS:
-            table.add_row(
-                Text(f"  {printable(explain_verdict(judgement.verdict, judgement.findings.rules))}")
-            )
+            reason = explain_verdict(judgement.verdict, judgement.findings.rules)
+            table.add_row(Text(f"  {make_printable(reason)}"))
     console.print()
     console.print(Text(f"{title}, all together", style="bold"))
     console.print(table)
@@ -76,11 +75,11 @@ def show_overview(
 def _verdict(judgement: Judgement) -> Text:
     sign, colour = SIGNS[judgement.verdict], _COLOURS[judgement.verdict]
     text = Text(f"{sign} {judgement.verdict.upper()} ", style=f"bold {colour}")
-    return text.append(printable(judgement.title), style="bold")
+    return text.append(make_printable(judgement.title), style="bold")
 
 
 def _line(name: str, text: str) -> Text:
-    return Text(name, style="dim").append(printable(text), style="not dim")
+    return Text(name, style="dim").append(make_printable(text), style="not dim")
 
 
 def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType]:
@@ -94,7 +93,7 @@ def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType
     }
     yield _facts(story)
     for one in find_counterexamples(recording, judgement)[:1]:
-        yield _heading(f"Counterexample, from trial {printable(one.trial)}")
+        yield _heading(f"Counterexample, from trial {make_printable(one.trial)}")
         yield _facts({"rule": one.rule, "breach": one.description, **one.facts})
     yield _heading("Rules")
     yield _rules(judgement)
@@ -107,7 +106,7 @@ def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType
         yield from _availability(found.availability)
     trials = [trial for trial in recording.trials if times.load_requests(trial)]
     for trial in trials[:_TRIALS_MAX]:
-        yield _heading(f"Answered over time, {printable(trial.name)}")
+        yield _heading(f"Answered over time, {make_printable(trial.name)}")
         yield _sparklines(trial)
     if len(trials) > _TRIALS_MAX:
         yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the page", style="dim")
@@ -137,7 +136,7 @@ def _facts(facts: Mapping[str, str]) -> Table:
     table.add_column(style="dim", no_wrap=True)
     table.add_column(overflow="fold")
     for name, text in facts.items():
-        table.add_row(name, Text(printable(text)))
+        table.add_row(name, Text(make_printable(text)))
     return table
 
 
@@ -149,8 +148,10 @@ def _rules(judgement: Judgement) -> RenderableType:
     table.add_column(no_wrap=True)
     table.add_column(overflow="fold")
     for rule in rules:
-        text = Text(printable(rule.name), style="bold" if rule.verdict is not Verdict.PASS else "")
-        text.append(f"\n{printable(rule.description)}", style="not bold dim")
+        text = Text(
+            make_printable(rule.name), style="bold" if rule.verdict is not Verdict.PASS else ""
+        )
+        text.append(f"\n{make_printable(rule.description)}", style="not bold dim")
         table.add_row(Text(SIGNS[rule.verdict], style=_COLOURS[rule.verdict]), text)
     return table
 
@@ -165,7 +166,7 @@ def _figures(figures: Sequence[Measurement], *, several: bool) -> Table:
         name = label_of(figure) + f" ({figure.trial})" * bool(figure.trial and several)
         table.add_row(
             _held(figure),
-            Text(printable(name)),
+            Text(make_printable(name)),
             format_number(figure.measured, unit_of(figure)),
             format_number(figure.predicted, unit_of(figure)),
             format_error(figure),
@@ -185,7 +186,7 @@ def _availability(found: Sequence[Availability]) -> Iterator[RenderableType]:
     for trial in trials[:_TRIALS_MAX]:
         cells = [one for one in found if one.trial == trial]
         if len(trials) > 1:
-            yield Text(printable(trial), style="dim")
+            yield Text(make_printable(trial), style="dim")
         yield _cells(cells)
     if len(trials) > _TRIALS_MAX:
         yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the page", style="dim")
@@ -196,11 +197,11 @@ def _cells(cells: Sequence[Availability]) -> Table:
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
     table.add_column("")
     for side, action in columns:
-        table.add_column(Text(printable(f"{side} {action}s")), justify="right", no_wrap=True)
+        table.add_column(Text(make_printable(f"{side} {action}s")), justify="right", no_wrap=True)
     for mode in dict.fromkeys(one.mode for one in cells):
         of_mode = {(one.side, one.action): one for one in cells if one.mode == mode}
         shares = [_cell(of_mode.get(column)) for column in columns]
-        table.add_row(Text(printable(mode)), *shares)
+        table.add_row(Text(make_printable(mode)), *shares)
     return table
 
 
@@ -222,7 +223,7 @@ def _sparklines(trial: Trial) -> Table:
     table.add_column(no_wrap=True)
     for mode in times.modes_of(trial):
         shares = times.answered_by_bin([one for one in load if one.mode == mode], bins)
-        table.add_row(Text(printable(mode)), Text("".join(_block(share) for share in shares)))
+        table.add_row(Text(make_printable(mode)), Text("".join(_block(share) for share in shares)))
     spans = times.fault_spans(trial)
     if spans:
         places = ((number_ + 0.5) * bins.step_s for number_ in range(bins.count))

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import Window, detected_window
-from chaos.checkers.support.spans import merge_windows, outer_span
-from chaos.report.words import percent, printable
+from chaos.checkers.support.spans import merge_windows, possible_fault_span
+from chaos.report.words import make_printable, percent
 
 ROAMING = "roaming"
 
@@ -63,7 +63,7 @@ def load_requests(trial: Trial) -> tuple[Operation, ...]:
 def fault_spans(trial: Trial) -> tuple[Window, ...]:
     """When any fault was in force; overlapping ones are merged."""
     end_s = trial_end_s(trial)
-    return tuple(merge_windows(outer_span(fault, end_s) for fault in trial.head.faults))
+    return tuple(merge_windows(possible_fault_span(fault, end_s) for fault in trial.head.faults))
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +104,7 @@ def side_name(trial: Trial, side: str) -> str:
     if side == ROAMING:
         return "roaming clients"
     nodes = trial.head.sides.get(side, ())
-    return printable(f"side {side} ({' '.join(nodes)})" if nodes else f"side {side}")
+    return make_printable(f"side {side} ({' '.join(nodes)})" if nodes else f"side {side}")
 
 
 def requests_of_side(operations: Iterable[Operation], side: str) -> tuple[Operation, ...]:

@@ -36,7 +36,7 @@ def explain_verdict(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
     return f"{MEANINGS[verdict]} Not confirmed: {names}."
 
 
-def printable(text: str) -> str:
+def make_printable(text: str) -> str:
     """The text on one line, without what cannot be printed: it may come from a broken network."""
     spaced = " ".join(text.split())
     return "".join(letter if letter.isprintable() else "·" for letter in spaced)

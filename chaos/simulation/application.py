@@ -2,7 +2,7 @@
 
     serve_clients(world)
     await world.start_all()
-    with application(world) as app, app.on("client"):
+    with application(world) as app, app.on_host("client"):
         async with Client([url("n1")]) as client: ...
 
 The loop's functions for connections and servers are redirected to the simulated network, so any
@@ -67,7 +67,7 @@ class Application:
         self._servers: dict[int, Host] = {}
 
     @contextmanager
-    def on(self, host: str) -> Iterator[None]:
+    def on_host(self, host: str) -> Iterator[None]:
         """The block runs on this host, and so do the tasks and servers that it starts."""
         token = _host_name.set(host)
         try:
@@ -77,10 +77,10 @@ class Application:
 
     @contextmanager
     def beside(self, node: str) -> Iterator[None]:
-        """Like `on`, for a host that is on this node's side of any split or cut."""
+        """Like `on_host`, for a host that is on this node's side of any split or cut."""
         host = self._world.network.host(f"{CLIENT}-at-{node}")
         host.follows = (CLIENT, node)
-        with self.on(host.name):
+        with self.on_host(host.name):
             yield
 
     def _host(self) -> Host:
@@ -190,7 +190,7 @@ class Application:
 
     # -- replacements for the functions that bypass the loop -------------------------------------
 
-    def handlers(self) -> dict[InterceptedFunction, Handler]:
+    def socket_handlers(self) -> dict[InterceptedFunction, Handler]:
         """What redirects sockets and resolvers to the simulation."""
 
         def bind(_: object, sock: socket.socket, address: tuple[Any, ...]) -> None:
@@ -200,7 +200,7 @@ class Application:
             "bind": bind,
             "listen": lambda *_: None,
             "getsockname": lambda _, sock: self._addresses.get(sock, (_LOOPBACK, 0)),
-            **{name: self._world.loop.seal.guard(f"socket.{name}") for name in _SOCKET_IO},
+            **{name: self._world.loop.seal.make_handler(f"socket.{name}") for name in _SOCKET_IO},
         }
         return {
             InterceptedFunction(socket.socket, "__init__", "socket.socket"): operator.call,
@@ -222,7 +222,7 @@ class Application:
 def application(world: World) -> Iterator[Application]:
     """Inside the block, this thread uses the simulation's network, clocks and randomness."""
     app = Application(world)
-    handlers = app.handlers()
+    handlers = app.socket_handlers()
     with ExitStack() as undo:
         undo.enter_context(simulated_time_and_randomness(world))
         undo.enter_context(

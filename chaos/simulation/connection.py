@@ -73,7 +73,7 @@ class Host:
         self._ports_used += 1
         return self._ports_used
 
-    def keep(self, end: "Endpoint") -> None:
+    def track_connection(self, end: "Endpoint") -> None:
         """Remember a connection, and forget those that are over."""
         self.ends = [other for other in self.ends if not other.gone]
         self.ends.append(end)
@@ -207,7 +207,7 @@ class Endpoint(asyncio.Transport):
         protocol.connection_made(self)
         self._pump_soon()
 
-    def uses(self, stream: Stream) -> bool:
+    def sends_through(self, stream: Stream) -> bool:
         """Whether the bytes that this end sends pass through `stream`."""
         return any(stream is own for own in self._out.streams)
 
@@ -318,7 +318,7 @@ class Endpoint(asyncio.Transport):
         for end in (self, self._out.receiver):
             end.break_off(ConnectionResetError("connection reset by peer"))
 
-    def vanish(self, *, silent: bool) -> None:
+    def end_with_process(self, *, silent: bool) -> None:
         """The process is dead, and with it, unless `silent`, its side of the connection is over."""
         if not self.gone:
             self.gone = True
@@ -343,11 +343,11 @@ class Endpoint(asyncio.Transport):
         if not self._reading or self._closing:
             return
         if self._inbox:
-            data = bytes(self._inbox[: self._in.link.piece(len(self._inbox))])
+            data = bytes(self._inbox[: self._in.link.draw_piece_size(len(self._inbox))])
             del self._inbox[: len(data)]
             self._in.bytes_under_way -= len(data)
             self._trace.mark(f"{self._name} {len(data)} {zlib.crc32(data):08x}")
-            self._in.sender.drained()
+            self._in.sender.note_bytes_read()
             if self.tap:
                 self.tap.received(data)
             self._tell(self._protocol.data_received, data)
@@ -367,7 +367,7 @@ class Endpoint(asyncio.Transport):
             self.abort()
             return True
 
-    def drained(self) -> None:
+    def note_bytes_read(self) -> None:
         """Some of what was under way has been read."""
         if self._closing and self.get_write_buffer_size() == 0 and not self.gone:
             self._finish()

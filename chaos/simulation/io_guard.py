@@ -96,7 +96,7 @@ class IoGuard:
         if self.escapes:
             raise self.escapes[0]
 
-    def guard(self, what: str) -> Handler:
+    def make_handler(self, what: str) -> Handler:
         """A handler that calls the original for trusted callers, and refuses everybody else."""
 
         def guarded(original: Callable[..., Any], /, *args: object, **options: object) -> object:
@@ -117,9 +117,9 @@ def forbid_real_io() -> Iterator[IoGuard]:
     ) -> object:
         if a is not None:
             return original(rng, a, version)
-        return seal.guard("random.Random() without a seed")(original, rng)
+        return seal.make_handler("random.Random() without a seed")(original, rng)
 
-    guards = {site.key: seal.guard(site.key) for site in GUARDED_SITES}
+    guards = {site.key: seal.make_handler(site.key) for site in GUARDED_SITES}
     with intercept_functions(GUARDED_SITES, guards | {"random.Random.seed": seed}, are_guards=True):
         yield seal
 

@@ -130,7 +130,7 @@ class Link:
             latency_s += rng.random() * weather.spike_s
         return latency_s
 
-    def piece(self, size: int) -> int:
+    def draw_piece_size(self, size: int) -> int:
         """How many of `size` bytes that arrived together are handed over together."""
         if size < 2 or self._rng.random() >= self._weather.split_share:
             return size

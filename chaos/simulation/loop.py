@@ -93,7 +93,7 @@ class VirtualLoop(ProcessLoop):
         return self._now_s
 
     @property
-    def callbacks(self) -> int:
+    def callbacks_run(self) -> int:
         """How many have run: the cost of a simulation."""
         return self._callbacks
 
@@ -238,7 +238,7 @@ class VirtualLoop(ProcessLoop):
 
     # -- the end ---------------------------------------------------------------------------------
 
-    def bury(self) -> None:
+    def cancel_remaining_tasks(self) -> None:
         """Cancel what still runs and wait for it; nothing that happens now counts.
 
         Killed processes run again, to end their tasks. So they may find their disks closed.
@@ -289,7 +289,7 @@ def simulate(
             gc.collect()  # a task that failed unheard says so when it is collected
         finally:
             with _logs_off():
-                loop.bury()
+                loop.cancel_remaining_tasks()
             loop.close()
     seal.check()
     loop.check()

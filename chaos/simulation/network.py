@@ -90,7 +90,7 @@ class Network:
         host.powered = not silent
         host.listening.clear()
         for end in host.ends:
-            end.vanish(silent=silent)
+            end.end_with_process(silent=silent)
         host.ends.clear()
 
     # -- cuts --------------------------------------------------------------------------------------
@@ -131,7 +131,7 @@ class Network:
         if mode is Cut.REFUSE or before is Cut.DROP:
             for host in self._hosts.values():
                 for end in host.ends:
-                    if end.uses(stream):
+                    if end.sends_through(stream):
                         end.reset()
         if before is Cut.STALL:
             for link in self._links.values():
@@ -178,8 +178,8 @@ class Network:
         server = Endpoint(self.loop, target.process, target, back_in, address, near, self.trace)
         out.sender, out.receiver = client, server
         back_in.sender, back_in.receiver = server, client
-        source.keep(client)
-        target.keep(server)
+        source.track_connection(client)
+        target.track_connection(server)
         self.trace.mark(f"{name} connected")
         accepting = target.process.context
         self.loop.call_soon(lambda: server.join(out, accept()), context=accepting)

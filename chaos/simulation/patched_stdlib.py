@@ -71,7 +71,9 @@ def simulated_time_and_randomness(world: World) -> Iterator[None]:
                 " not at all."
             ) from None
         undo.enter_context(
-            replace_attribute(wall, "time_ns", lambda: EPOCH_MS * 10**6 + int(world.true_s() * 1e9))
+            replace_attribute(
+                wall, "time_ns", lambda: EPOCH_MS * 10**6 + int(world.true_time_s() * 1e9)
+            )
         )
         yield
 

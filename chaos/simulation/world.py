@@ -188,7 +188,7 @@ class World:
         counts: the metric counters of the node processes that have died.
         cluster: the cluster-wide settings that a node gets when it starts.
         slept_s: how long all machines were suspended together. The loop's clock has not counted it.
-        short_of_space_since_s: when a disk first ran short of space, on the clock `true_s`.
+        short_of_space_since_s: when a disk first ran short of space, on the clock `true_time_s`.
         placements: every partition placement that a node has used, by its cluster's founding time
             and its epoch.
         on_start: hooks that are awaited in each node's process after it starts, before it joins.
@@ -225,7 +225,7 @@ class World:
         """Dice that depend on the seed and the label alone."""
         return random.Random(f"{self._seed}/{label}")
 
-    def true_s(self) -> float:
+    def true_time_s(self) -> float:
         """The time that has really passed."""
         return self.loop.time() + self.slept_s
 
@@ -237,7 +237,7 @@ class World:
 
     def note_lack_of_space(self) -> None:
         """Record that a disk is short of space, so that checks accept evicted keys from now on."""
-        self.short_of_space_since_s = min(self.short_of_space_since_s, self.true_s())
+        self.short_of_space_since_s = min(self.short_of_space_since_s, self.true_time_s())
 
     @property
     def names(self) -> list[NodeId]:
@@ -283,7 +283,7 @@ class World:
                 wire=wire,
                 region_wire=self.region_wire(wire),
                 rng=self.rng(f"node/{label}"),
-                wall_ms=lambda: EPOCH_MS + int(self.true_s() * 1000) + machine.skew_ms,
+                wall_ms=lambda: EPOCH_MS + int(self.true_time_s() * 1000) + machine.skew_ms,
                 stopwatch_s=lambda: self.loop.time() - machine.slept_s,
                 frame_bytes_max=self.options.frame_bytes_max,
                 planner=_SlowPlanner(self.options.planning_s),
@@ -336,13 +336,13 @@ class World:
     async def start_all(self) -> None:
         """Start every node that does not run, at the same moment, and wait until all is well."""
         await self._start_stopped()
-        await self.all_well()
+        await self.wait_until_healthy()
 
     async def _start_stopped(self) -> None:
         stopped = [machine for machine in self.machines.values() if machine.process is None]
         await asyncio.gather(*(self.start(machine.name) for machine in stopped))
 
-    async def all_well(self, *, within_s: float = 30.0) -> None:
+    async def wait_until_healthy(self, *, within_s: float = 30.0) -> None:
         """Wait until every running node serves, and all think and know the same of each other.
 
         Raises:
@@ -406,7 +406,7 @@ class World:
         machine.lies = False
         machine.lost_s = self.loop.time()
 
-    def lie(self, name: str) -> None:
+    def make_disk_lie(self, name: str) -> None:
         """From now on the machine's next power cut takes away all that was stored meanwhile."""
         machine = self.machines[NodeId(name)]
         self.trace.note(f"the disk of {name} lies")
@@ -458,7 +458,7 @@ class World:
     async def heal_all(self) -> None:
         """End all faults, and wait until all is well."""
         await self.end_faults()
-        await self.all_well()
+        await self.wait_until_healthy()
 
     async def end_faults(self) -> None:
         """End all faults: heal links, thaw processes, set clocks right, start what is down."""
@@ -535,7 +535,7 @@ class World:
         assert node is not None, f"{name} does not run"
         return node
 
-    def counted(self) -> Counter[str]:
+    def sum_counters(self) -> Counter[str]:
         """What all nodes have counted since the world began, those that died included."""
         counts = self.counts.copy()
         for node in self.running():
@@ -561,11 +561,11 @@ class World:
             for name in running
             if (opinion := node.links.heartbeats.opinion(name)) != "up"
         ]
-        if len(self.views()) > 1:
+        if len(self.view_hashes()) > 1:
             found.append("the nodes know different facts")
-        return found + self.unsettled()
+        return found + self.describe_unsettled()
 
-    def unsettled(self) -> list[str]:
+    def describe_unsettled(self) -> list[str]:
         """Describe the unfinished joins and partition moves that do not wait for a stopped node."""
         found = []
         running = {node.view.me for node in self.running()}
@@ -586,7 +586,7 @@ class World:
                 found.append(f"{node.view.me} knows of {len(placement.targets)} moving partitions")
         return found
 
-    def views(self) -> set[bytes]:
+    def view_hashes(self) -> set[bytes]:
         """The hashes of what the running nodes know; one, if they all know the same."""
         return {node.view.facts.hash for node in self.running()}
 

@@ -19,7 +19,7 @@ from chaos.clusters.local.ports import HOST
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.errors import LabError
 from chaos.faults.fault import Fault
-from chaos.faults.generator import DEFAULT_KINDS, FaultTarget, choose_shape, shapes_of
+from chaos.faults.generator import DEFAULT_KINDS, FaultTarget, choose_shape, select_fault_shapes
 from chaos.faults.schedule import ScheduledFault
 from dynamo.errors import DynamoError
 from dynamo.terminal.options import NODES_VARIABLE
@@ -37,10 +37,10 @@ def draw_schedule(
 
     Each `at_s` counts from the end of the fault before.
     """
-    rng, shapes = Random(seed), shapes_of(DEFAULT_KINDS)
+    rng, shapes = Random(seed), select_fault_shapes(DEFAULT_KINDS)
     for given in itertools.cycle(faults or [None]):
         at_s = rng.uniform(*_FAULT_FREE_S)
-        fault = given or choose_shape(rng, shapes).draw(FaultTarget.at_random(rng, nodes))
+        fault = given or choose_shape(rng, shapes).draw(FaultTarget.draw_at_random(rng, nodes))
         yield ScheduledFault(
             fault, rng.uniform(*_FAULT_DURATION_S), at_s=at_s, after_detection=True
         )

@@ -4,7 +4,7 @@ from collections.abc import Collection
 from random import Random
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.errors import ClusterError
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.registers import Registers
@@ -16,7 +16,7 @@ class ColdData(Registers):
     def __init__(self, mode: ConsistencyMode, *, keys: int = 600, value_bytes: int = 1000) -> None:
         """Each value has `value_bytes` besides its name."""
         super().__init__(mode, keys=keys, name="archive")
-        self._payload = incompressible(value_bytes)
+        self._payload = make_incompressible_text(value_bytes)
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         await self._overwrite(client, rng.choice(self.keys), client.draw_node(rng), intended_s)

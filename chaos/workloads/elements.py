@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from chaos.checkers.recordings.recording import Operation, Outcome, ReplicaState
-from chaos.checkers.recordings.values import named
+from chaos.checkers.recordings.values import parse_value_name
 
 _BETWEEN = ","
 
@@ -20,7 +20,7 @@ def encode_elements(elements: Iterable[str]) -> str:
 
 def decode_elements(values: Iterable[str]) -> frozenset[str]:
     """The union of the elements in these values. A damaged value has none."""
-    known = filter(None, map(named, values))
+    known = filter(None, map(parse_value_name, values))
     return frozenset(e for value in known if value.payload for e in value.payload.split(_BETWEEN))
 
 
@@ -104,7 +104,7 @@ class SetOutcome:
         return self.acknowledged - self.survivors
 
     @property
-    def unacknowledged(self) -> frozenset[str]:
+    def present_unacknowledged(self) -> frozenset[str]:
         """Present in the end, although the write was not acknowledged."""
         return self.survivors - self.acknowledged
 

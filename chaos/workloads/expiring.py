@@ -90,7 +90,11 @@ class ExpiringValues(_KeyAfterKey):
         )
         if new.outcome is Outcome.FAIL:
             return
-        lane, name, basis = client.lane(-new.index), f"{key} expired", new if new.is_ok else old
+        lane, name, basis = (
+            client.copy_for_lane(-new.index),
+            f"{key} expired",
+            new if new.is_ok else old,
+        )
         expiry = client.history.invoke(
             lane, Action.DELETE, target, written=name, based_on=basis.index, note="expiry"
         )

@@ -88,7 +88,7 @@ class ScriptedDeletes(Workload):
                 await lane.get(self.target(key, node), note=FINAL_READ)
 
         lanes = enumerate(client.nodes, start=1)
-        await asyncio.gather(*(at(client.lane(number), node) for number, node in lanes))
+        await asyncio.gather(*(at(client.copy_for_lane(number), node) for number, node in lanes))
 
     async def _each(self, client: LabClient, keys: Collection[str], change: Change) -> None:
         """Change each key, several at a time, and again where that fails."""
@@ -99,7 +99,9 @@ class ScriptedDeletes(Workload):
                     raise ClusterError(f"{key} of {self.bucket} could not be changed as planned")
 
         dealt = [list(keys)[number::_LANES] for number in range(_LANES)]
-        await asyncio.gather(*(some(client.lane(n), of) for n, of in enumerate(dealt, start=1)))
+        await asyncio.gather(
+            *(some(client.copy_for_lane(n), of) for n, of in enumerate(dealt, start=1))
+        )
 
 
 async def _is_done(lane: LabClient, key: str, change: Change) -> bool:

@@ -68,4 +68,4 @@ def format_lag_note(lag_s: float) -> str:
 def _lane(reader: LabClient, writer: LabClient) -> LabClient:
     """The reader's lane with the same number as the writer's."""
     number = writer.name.removeprefix(f"{writer.base}.")
-    return reader.lane(int(number)) if number.isdecimal() else reader
+    return reader.copy_for_lane(int(number)) if number.isdecimal() else reader

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import urlsplit
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import tell
@@ -26,7 +26,7 @@ MEMBERS = 1000
 JSON = {"Content-Type": "application/json"}
 
 LOADS = {
-    "PUT of 1 KiB": ("PUT", "/buckets/b/keys", 1000, incompressible(1024).encode()),
+    "PUT of 1 KiB": ("PUT", "/buckets/b/keys", 1000, make_incompressible_text(1024).encode()),
     "increment": ("POST", "/types/counter/buckets/b/datatypes", 1000, b"1"),
     "add to a set of 1,000": ("POST", "/types/set/buckets/b/datatypes", 100, b'{"add":"member-7"}'),
 }

@@ -16,7 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port
 
@@ -26,7 +26,7 @@ PUT = (
     b"PUT"
     + TARGET
     + b"Content-Type: text/plain\r\nContent-Length: 1024\r\n\r\n"
-    + incompressible(1024).encode()
+    + make_incompressible_text(1024).encode()
 )
 GET = b"GET" + TARGET + b"\r\n"
 

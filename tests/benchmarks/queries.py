@@ -14,14 +14,14 @@ import tempfile
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo import Client, Put
 from dynamo.bench.cpu import cpu_s
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import tell
 from tests.cluster.harness import free_base_port
 
-BODY = incompressible(1024).encode()
+BODY = make_incompressible_text(1024).encode()
 AT_ONCE = 8
 
 

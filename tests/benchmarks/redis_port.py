@@ -17,7 +17,7 @@ from statistics import median
 
 import uvloop
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.clusters.local.ports import free_ports
 from dynamo.bench.cpu import cpu_s
 from dynamo.bench.report import interpreter
@@ -67,7 +67,7 @@ async def _compare(redis, cluster, port, rounds, duration_s):
     await redis.preload()
     await over_http(cluster.urls, 0.5)
     async with connected(port) as talk:
-        value = incompressible(VALUE_BYTES).encode()
+        value = make_incompressible_text(VALUE_BYTES).encode()
         sets = [("SET", f"key:{key:012}", value) for key in range(KEYS)]
         assert set(await talk.pipeline(*sets)) == {"OK"}
     turn = CONNECTIONS * DEPTH  # so that redis-benchmark sends no more than it is asked to

@@ -13,7 +13,7 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.regions import DelayProxy
@@ -51,7 +51,7 @@ async def fill(regions, keys: int) -> None:
     async with Client(regions["eu"].urls) as client:
         for start in range(0, keys, 1000):
             names = (f"old{number}" for number in range(start, start + 1000))
-            page = dict.fromkeys(names, incompressible(1024).encode())
+            page = dict.fromkeys(names, make_incompressible_text(1024).encode())
             await client.bucket("shared").put_many(page)
     began_s = time.monotonic()
     await share(regions, "default", "shared", within_s=3600)

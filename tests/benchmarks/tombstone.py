@@ -23,7 +23,7 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port
@@ -33,7 +33,7 @@ SAMPLE_S = 10.0
 FORGOTTEN_S_MAX = 600.0
 
 BODY = b"x" * 100
-EXPIRING = incompressible(1024).encode()
+EXPIRING = make_incompressible_text(1024).encode()
 
 
 class Deletes:

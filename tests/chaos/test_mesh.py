@@ -98,7 +98,11 @@ class Network:
 
     async def broken(self) -> list[Link]:
         """Links that are not as they should be."""
-        return [link for link, found in (await self.mesh.states()).items() if found != LinkState()]
+        return [
+            link
+            for link, found in (await self.mesh.read_link_states()).items()
+            if found != LinkState()
+        ]
 
     async def close(self) -> None:
         for connection in self.connections:
@@ -215,11 +219,11 @@ async def test_a_cut_of_clients_leaves_the_nodes_alone(net: Network) -> None:
 async def test_a_latency_stays_while_a_cut_comes_and_goes(net: Network, kind: CutKind) -> None:
     slow = latency(UP, 20, 5)
     await toxify(net.mesh, "wan", all_links(NODES), slow)
-    before = await net.mesh.states()
+    before = await net.mesh.read_link_states()
     await net.cut("pair", between(N1, N2), kind)
     assert await net.ask(N1, N2) is not ProbeAnswer.OK
     await net.heal("pair")
-    assert await net.mesh.states() == before
+    assert await net.mesh.read_link_states() == before
     assert before[Link(N1, N2)] == LinkState(toxics={"wan.latency_upstream": slow})
     assert before[Link("c1", N2)] == LinkState()
     assert await net.ask(N1, N2) is ProbeAnswer.OK
@@ -255,7 +259,7 @@ async def test_faults_that_begin_at_the_same_moment_all_come_about(net: Network)
         net.cut("two", between(N1, N2), CutKind.REFUSE),
         toxify(net.mesh, "thin", [Link(N4, N3)], bandwidth(DOWN, 50)),
     )
-    states = await net.mesh.states()
+    states = await net.mesh.read_link_states()
     assert not states[Link(N1, N2)].enabled
     assert set(states[Link(N1, N2)].toxics) == {
         "wan.latency_upstream",
@@ -271,7 +275,9 @@ async def test_a_fault_of_the_same_name_takes_the_place_of_the_other(net: Networ
     link = Link(N1, N2)
     await toxify(net.mesh, "wan", [link], latency(UP, 5), latency(DOWN, 5))
     await toxify(net.mesh, "wan", [link], latency(UP, 9))
-    assert (await net.mesh.states())[link].toxics == {"wan.latency_upstream": latency(UP, 9)}
+    assert (await net.mesh.read_link_states())[link].toxics == {
+        "wan.latency_upstream": latency(UP, 9)
+    }
 
 
 # Stalls: what was seen to block the server for good, or to let bytes slip through
@@ -297,7 +303,7 @@ async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhi
         await net.heal("pair")
     assert await connection.receive(5 * len(ECHO_FRAME), 5) is ProbeAnswer.OK
     assert net.got[N2] == before + 5 * len(ECHO_FRAME)
-    assert (await net.mesh.states())[links[0]].toxics == {
+    assert (await net.mesh.read_link_states())[links[0]].toxics == {
         "thin.bandwidth_upstream": bandwidth(UP, 50)
     }
 
@@ -416,7 +422,7 @@ async def test_the_bytes_of_a_link_are_those_that_came_back_on_it(net: Network) 
     assert await connection.ask() is ProbeAnswer.OK
 
     async def carried(link: str) -> int:
-        return (await net.mesh.link_bytes())[link]
+        return (await net.mesh.count_bytes_by_link())[link]
 
     await eventually_is(lambda: carried("n1>n2"), len(ECHO_FRAME))
     await net.cut("mute", replies_only(one_way([N2], [N1])), CutKind.DROP)

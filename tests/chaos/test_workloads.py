@@ -70,14 +70,16 @@ async def test_on_a_healthy_cluster_all_is_answered_and_no_element_is_lost(tmp_p
             await asyncio.sleep(LOAD_S)
         places = [place for workload in workloads for place in workload.object_keys()]
         observer = await put_away.enter_async_context(Observer(urls))
-        held = await observer.dump(list(urls), places, {place: list(urls) for place in places})
+        held = await observer.dump_replicas(
+            list(urls), places, {place: list(urls) for place in places}
+        )
 
     lost_by_key = defaultdict[tuple[str, str], list[Operation]](list)
     for operation in history.operations():
         lost_by_key[operation.place].append(operation)
         assert operation.outcome is Outcome.OK, operation
     assert set(lost_by_key) <= {(bucket, key) for _, bucket, key in places}
-    assert (load.never_sent, history.under_way) == (0, 0)
+    assert (load.never_sent, history.count_in_flight) == (0, 0)
     final = defaultdict[tuple[str, str], set[str]](set)
     for state in held:
         final[state.bucket, state.key] |= {v.text for v in state.values if not v.deleted}

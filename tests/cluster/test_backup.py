@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import dynamo, free_base_port
@@ -50,7 +50,7 @@ async def test_a_cluster_starts_on_the_backup_of_one_at_work(tmp_path: Path) -> 
 @pytest.mark.parametrize("options", [[], ["--compact"]])
 async def test_a_store_that_was_cut_off_is_not_copied(tmp_path: Path, options: list[str]) -> None:
     async with LocalCluster(tmp_path / "data", nodes=1, base_port=free_base_port(1)) as cluster:
-        await written(cluster, incompressible(10_000).encode())
+        await written(cluster, make_incompressible_text(10_000).encode())
     data = tmp_path / "data" / "n1" / "data" / "engine" / "data.mdb"
     with data.open("r+b") as file:
         file.truncate(data.stat().st_size // 2)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError, NoRoom, StartupError
 from dynamo.local.cluster import LocalCluster
@@ -26,7 +26,7 @@ from tests.unit.storage.engines import committed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 
-LARGE = incompressible(100_000).encode()
+LARGE = make_incompressible_text(100_000).encode()
 
 
 async def test_a_node_whose_store_was_cut_off_does_not_start_and_says_which(tmp_path: Path) -> None:

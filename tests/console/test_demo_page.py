@@ -15,7 +15,7 @@ from chaos.checkers.predictions.availability import (
     READ,
     RequestTarget,
     predicted_percent,
-    reach_except,
+    reachability_except,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
@@ -144,7 +144,10 @@ async def test_consistent_and_strict_clients_are_refused_as_predicted_and_sloppy
             Placement(bucket="", key=str(partition), primaries=tuple(nodes[:3]), stand_ins=())
             for partition, nodes in enumerate((await client.placement())["replicas"])
         ]
-    mode, reaches = ConsistencyMode(r=2, w=2, sloppy=False), reach_except(demo.cluster.show().cuts)
+    mode, reaches = (
+        ConsistencyMode(r=2, w=2, sloppy=False),
+        reachability_except(demo.cluster.show().cuts),
+    )
     for index, side in enumerate(SIDES):
         asked = {RequestTarget(("", one.key), node): 1 for one in placements for node in side}
         predicted = 100 - predicted_percent(asked, placements, mode, READ, reaches)

@@ -79,7 +79,7 @@ async def test_anti_entropy_alone_mends_a_replica_whose_hint_was_wiped(demo):
     await cluster.inject(Fault.parse("kill n2"))
     async with cluster.client("n1") as client:
         await client.bucket("baskets").put("eve", b"plums", w=3)  # its primaries are n5, n1 and n2
-    assert await cluster.observer.hints("n3") == {"n2": 1}
+    assert await cluster.observer.count_hints("n3") == {"n2": 1}
     await cluster.inject(Fault.parse("wipe n3"))
     hints, by_trees, by_reads = map(int, re.findall(r"\d+", await cluster.recover()))
     assert (hints, by_trees > 0, by_reads) == (0, True, 0)

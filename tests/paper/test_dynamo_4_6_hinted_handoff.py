@@ -173,7 +173,7 @@ def test_reads_and_writes_do_not_fail_because_of_temporary_failures() -> None:
             await put(world, at, K, f"x{number}", WRITE, context=state.context())
             assert seen_in(await get(world, at, K, READ)).values == {f"x{number}"}
             await world.start(away)
-            await world.all_well()
+            await world.wait_until_healthy()
             await until(lambda: not hints(world, K), within_s=10)
 
     in_world(1, FIVE, scenario)

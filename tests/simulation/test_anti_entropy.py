@@ -245,7 +245,7 @@ def test_keys_of_buckets_with_other_numbers_of_replicas_are_healed_too(n: int) -
     async def scenario(world: World) -> None:
         await world.start_all()
         await set_n(world, n)
-        await world.all_well()
+        await world.wait_until_healthy()
         names, others = keys(60), [Key(b"default", b"other", key.key) for key in keys(60)]
         await put_all(world, names, "x", WriteQuorum(n=n, w=n, dw=n))
         await put_all(world, others, "x")
@@ -278,7 +278,7 @@ def test_a_bucket_that_gets_more_replicas_has_them_all_in_the_end_and_gives_them
 def test_a_node_that_joins_gets_its_share_and_the_old_holders_let_go(seed: int) -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names[:3]))
-        await world.all_well()
+        await world.wait_until_healthy()
         names = keys(200)
         await put_all(world, names, "x")
         assert not differing(world, names)
@@ -297,7 +297,7 @@ def test_a_node_that_joins_gets_its_share_and_the_old_holders_let_go(seed: int) 
 def test_orphans_that_are_written_while_they_are_handed_over_are_not_lost() -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names[:3]))
-        await world.all_well()
+        await world.wait_until_healthy()
         names = keys(60)
         await put_all(world, names, "x")
         await world.start("n4")
@@ -329,7 +329,7 @@ def test_the_share_of_a_node_that_was_removed_goes_to_the_others(seed: int) -> N
         world.crash("n4")
         await until(lambda: world.peer_status("n1", "n4") != "up", within_s=10)
         await world.call("n1", lambda node: node.removal.remove(NodeId("n4"), even_if_up=True))
-        await until(lambda: len(world.views()) == 1, within_s=10)
+        await until(lambda: len(world.view_hashes()) == 1, within_s=10)
         await healed(world, names)
 
     in_world(seed, FOUR, scenario)
@@ -493,11 +493,11 @@ def test_a_node_whose_disk_is_full_still_gives_what_it_has_and_counts_what_it_ca
 def test_orphans_stay_while_one_of_their_replicas_is_away() -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names[:3]))
-        await world.all_well()
+        await world.wait_until_healthy()
         names = keys(50)
         await put_all(world, names, "x")
         await world.start("n4")
-        await world.all_well()
+        await world.wait_until_healthy()
         world.crash("n4")
         await asyncio.sleep(30)
         for key in names:

@@ -59,7 +59,7 @@ def test_a_batch_is_one_commit_at_its_coordinator_and_counts_each_key():
         assert await put_many(world, KEYS, W3) == [None] * len(KEYS)
         assert engine.commit_counts.batches == batches + 1
         assert await get_many(world, [*KEYS, key_of("never")]) == [*names(KEYS), set()]
-        counted = world.counted()
+        counted = world.sum_counters()
         assert (counted["node_puts"], counted["node_gets"]) == (len(KEYS), len(KEYS) + 1)
 
     in_world(1, cluster(3), scenario)

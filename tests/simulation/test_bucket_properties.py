@@ -46,7 +46,7 @@ def test_changes_of_different_properties_at_the_same_moment_all_hold(seed: int) 
             change(world, "n2", {"n_val": 2}),
             change(world, "n3", {"r": 1}),
         )
-        await world.all_well()
+        await world.wait_until_healthy()
         changed = everywhere(world)
         assert (changed["allow_mult"], changed["n_val"], changed["r"]) == (True, 2, 1)
         for name in world.names:
@@ -65,7 +65,7 @@ def test_changes_made_on_both_sides_of_a_cut_hold_even_if_they_contradict_each_o
         await change(world, "n1", {"last_write_wins": True, "r": "one"})
         await change(world, "n3", {"dvv_enabled": True, "w": "one"})
         world.network.heal_all()
-        await world.all_well()
+        await world.wait_until_healthy()
         changed = everywhere(world)
         assert (changed["r"], changed["w"]) == ("one", "one")
         assert changed["last_write_wins"]
@@ -89,7 +89,7 @@ def test_a_delete_is_refused_where_a_write_would_be() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await change(world, "n1", {"w": "all", "r": "one", "sloppy_quorum": False})
-        await until(lambda: len(world.views()) == 1, within_s=10)
+        await until(lambda: len(world.view_hashes()) == 1, within_s=10)
         properties = world.node("n1").properties.of(BUCKET)
         assert properties is not None
         first, _, third = primaries(world.node("n1"), KEY)

@@ -123,7 +123,7 @@ def test_a_node_that_is_down_stands_in_the_way_until_it_is_back_or_removed(seed:
         assert not any(uses(node) for node in world.running())
         if seed < 2:
             await world.start("n4")
-            await world.all_well()
+            await world.wait_until_healthy()
         else:
             await until(lambda: world.peer_status("n1", "n4") != "up", within_s=20)
             await world.call("n1", lambda node: node.removal.remove(NodeId("n4"), even_if_up=False))
@@ -146,7 +146,7 @@ def test_a_cut_stands_in_the_way_as_well() -> None:
             with pytest.raises(BadRequest, match="not every node knows it"):
                 await activate(world, at)
         world.network.heal_all()
-        await world.all_well()
+        await world.wait_until_healthy()
         assert await activate(world, "n2")
         await watch.done()
         assert watch.used == {2}
@@ -220,7 +220,7 @@ def test_a_disk_of_the_day_before_is_told_of_the_type_before_its_node_serves() -
     async def scenario(world: World) -> None:
         await world.start_all()
         watch = Watch(world)
-        world.lie("n4")
+        world.make_disk_lie("n4")
         await create(world, "n1")
         assert await activate(world, "n1")
         world.crash("n4", silent=True)  # with all that it stored since
@@ -241,7 +241,7 @@ def test_nodes_that_join_meanwhile_know_the_type_before_they_serve(seed: int) ->
         rng = world.rng("test")
         first, late = world.names[:4], world.names[4:]
         await asyncio.gather(*(world.start(name) for name in first))
-        await world.all_well()
+        await world.wait_until_healthy()
         watch = Watch(world)
 
         async def join(name: NodeId) -> None:
@@ -253,7 +253,7 @@ def test_nodes_that_join_meanwhile_know_the_type_before_they_serve(seed: int) ->
             await until_activated(world, at, rng)
 
         await asyncio.gather(*map(join, late), *map(make, first[:2]))
-        await world.all_well()
+        await world.wait_until_healthy()
         await watch.done()
 
     in_world(seed, Options(nodes=7), scenario)
@@ -270,7 +270,7 @@ def test_a_node_that_only_one_other_knows_of_serves_no_sooner_than_it_knows_all_
         rng = world.rng("test")
         *first, late = world.names
         await asyncio.gather(*(world.start(name) for name in first))
-        await world.all_well()
+        await world.wait_until_healthy()
         for name in ("n1", "n2", "n4"):
             world.network.cut(name, late, Cut.REFUSE)
             world.network.cut(late, name, Cut.REFUSE)
@@ -428,7 +428,7 @@ def test_a_type_is_created_anew_only_where_all_hear_of_it() -> None:
             await create(world, "n1", 2)
         assert caught.value.acks == 3
         await world.start("n4")
-        await world.all_well()
+        await world.wait_until_healthy()
         await create(world, "n1", 2)
         assert knows(world.node("n4")) == 2
 

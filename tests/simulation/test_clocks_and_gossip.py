@@ -27,7 +27,7 @@ async def split(world, side):
 
 async def heal(world):
     world.network.heal_all()
-    await world.all_well()
+    await world.wait_until_healthy()
     await asyncio.sleep(10)
 
 

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.world import Options, until
 from dynamo.core import codec
 from dynamo.core.buckets.properties import RequestOptions
@@ -99,7 +99,7 @@ def test_compression_begins_at_level_5_and_a_bucket_turns_it_off():
 
 @pytest.mark.parametrize("expiry", [(), ("EX", "99")])
 def test_the_record_of_a_string_is_short_from_level_5_and_gives_back_its_state(expiry):
-    text = incompressible(200)
+    text = make_incompressible_text(200)
 
     async def saved_bytes(world, name):
         assert await RedisSocket(world, name).ask("SET", "k", text, *expiry) == "OK"

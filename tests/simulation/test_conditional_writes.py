@@ -248,4 +248,4 @@ def test_below_level_6_a_condition_is_checked_by_a_read_and_nothing_is_forwarded
         assert not await write(world, second, KEY, b"b", ONLY_CREATES)
         assert not await remove(world, second, KEY, ONLY_CREATES)
         assert await remove(world, second, KEY, if_match(seen))
-        assert not world.counted()["coord_redirs"]
+        assert not world.sum_counters()["coord_redirs"]

@@ -81,7 +81,7 @@ def test_a_copy_is_refused_by_its_original_whoever_of_that_is_up(
         twins = copy_all(world)
         for name in NAMES:
             await world.start(name)
-        await world.all_well()
+        await world.wait_until_healthy()
         if down is not None:
             world.crash(down)
         before = known(world, "n2")
@@ -108,7 +108,7 @@ def test_a_detached_copy_and_its_original_are_two_clusters(seed: int, *, at_work
             twins = copy_all(world)
             for name in NAMES:
                 await world.start(name)
-            await world.all_well()
+            await world.wait_until_healthy()
         for twin in twins:
             detach(world, twin)
         before = known(world, "n2")
@@ -192,7 +192,7 @@ def test_copies_made_one_after_the_other_of_restarting_nodes_need_to_be_detached
             await world.stop(name)
             twins.append(world.add_twin(name, copied=True))
             await world.start(name)
-            await world.all_well()
+            await world.wait_until_healthy()
         await stop_all(world)
         for twin in twins:
             world.machines[twin].seeds = dict(zip(map(NodeId, NAMES), twins, strict=True))
@@ -214,7 +214,7 @@ def test_a_node_restored_alone_is_refused_by_those_that_have_the_original_data()
         await gives_up(world, "n1")
         world.wipe("n1")
         await world.start("n1")
-        await world.all_well()
+        await world.wait_until_healthy()
 
     in_world(1, THREE, scenario)
 

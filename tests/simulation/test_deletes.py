@@ -99,7 +99,7 @@ def test_a_key_deleted_everywhere_is_collected_everywhere_and_its_space_is_free(
         await until(lambda: not any(holders(world, key) for key in keys), within_s=COLLECTED_S)
         assert rows(world, Table.OBJECTS) == 3
         assert rows(world, Table.TOMBSTONES, Table.HINTS) == 0
-        assert world.counted()["tombstones_collected"] == 50
+        assert world.sum_counters()["tombstones_collected"] == 50
         assert await values(world, "n2") == {"kept"}
 
     in_world(1, UNHURRIED, scenario)
@@ -118,7 +118,7 @@ def test_repair_does_not_return_a_tombstone_to_the_replicas_that_collect_it_firs
                 await asyncio.sleep(0.03)
         await asyncio.sleep(NOTICED_S)
         assert not holders(world, KEY)
-        assert world.counted()["tombstones_collected"] == 1
+        assert world.sum_counters()["tombstones_collected"] == 1
 
     settings = replace(
         HASTY.settings, anti_entropy=repair == "anti-entropy", anti_entropy_interval_s=0.05
@@ -138,7 +138,7 @@ def test_a_node_that_is_down_keeps_tombstones_waiting() -> None:
             assert reasons(world) <= {f"{away} cannot be reached", "not looked at yet"}
             assert len(holders(world, KEY)) >= 2
             await world.start(away)
-            await world.all_well()
+            await world.wait_until_healthy()
             await collected(world)
 
     in_world(1, UNHURRIED, scenario)
@@ -159,7 +159,7 @@ def test_a_hint_for_the_key_keeps_its_tombstone_waiting() -> None:
         [(holder, _)] = hints(world, KEY)
         assert holder in others
         await world.start(first[2])
-        await world.all_well()
+        await world.wait_until_healthy()
         assert await values(world, first[0]) == set()
         await asyncio.sleep(100)
         assert reasons(world) == {f"{holder} keeps a hint"}
@@ -183,7 +183,7 @@ def test_a_replica_without_the_tombstone_keeps_it_waiting() -> None:
         world.crash(first[1])
         world.wipe(first[1])
         await world.start(first[1])
-        await world.all_well()
+        await world.wait_until_healthy()
         await asyncio.sleep(100)
         assert reasons(world) == {f"{first[1]} does not hold it"}
         assert holders(world, KEY) == {first[0], first[2]}
@@ -270,7 +270,7 @@ def test_a_write_that_comes_late_but_in_time_finds_the_tombstone_still_there(see
             world.network.heal_all()
             await asyncio.sleep(0.2)
         await until(lambda: not rows(world, Table.OBJECTS), within_s=COLLECTED_S)
-        assert world.counted()["tombstones_collected"] == len(keys)
+        assert world.sum_counters()["tombstones_collected"] == len(keys)
 
     in_world(seed, FIVE, scenario)
 
@@ -291,7 +291,7 @@ def test_a_frozen_coordinator_with_a_write_in_hand_brings_nothing_back(seed: int
         assert holders(world, KEY)
         assert f"{writer} cannot be reached" in reasons(world)
         world.resume(writer)
-        await world.all_well()
+        await world.wait_until_healthy()
         assert await values(world, owner) == set()
         await collected(world)
         await asyncio.sleep(60)
@@ -449,6 +449,6 @@ def test_a_key_can_be_written_deleted_and_collected_again_and_again() -> None:
             assert await values(world, "n1") == {f"{number}"}
             assert await delete(world, at, KEY, READ_ALL, ALL)
             await collected(world)
-        assert world.counted()["tombstones_collected"] == 10
+        assert world.sum_counters()["tombstones_collected"] == 10
 
     in_world(1, UNHURRIED, scenario)

@@ -413,12 +413,12 @@ def test_types_and_properties_are_made_to_fit_a_smaller_cluster_while_its_keys_m
         for key in (wide, own):
             asked = key, Value(body=b"v"), None, NO_OPTIONS, 5
             await world.ask("n1", lambda api, asked=asked: api.objects.put(*asked))
-        await world.all_well()
+        await world.wait_until_healthy()
 
     async def target(world):
         await world.start_all()
         assert await restored(world, dump) == {"restored": 2}
-        await world.all_well()
+        await world.wait_until_healthy()
         for key, n_val in ((wide, 3), (own, 2)):
             assert world.node("n2").properties.of(key[:2]).n_val == n_val
             view = await world.ask("n2", lambda api, key=key: api.objects.get(key, NO_OPTIONS, 5))

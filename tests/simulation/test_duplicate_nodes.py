@@ -70,7 +70,7 @@ def test_a_node_that_restarts_at_once_is_let_in(seed: int, silent: bool) -> None
         await world.start_all()
         world.crash("n1", silent=silent)
         await world.start("n1")
-        await world.all_well(within_s=6)
+        await world.wait_until_healthy(within_s=6)
 
     in_world(seed, Options(nodes=3), scenario)
 
@@ -114,7 +114,7 @@ def test_two_that_joined_both_say_so_and_do_not_fight_while_nothing_is_decided(m
         for name in ("n1", twin):
             assert world.machines[NodeId(name)].serving
         world.crash(twin)
-        await world.all_well()
+        await world.wait_until_healthy()
 
     in_world(1, Options(nodes=3, seeds=3), scenario, excused=[TWICE])
 

@@ -53,10 +53,10 @@ def test_expiry_writes_and_repairs_nothing_and_its_space_is_free_again():
             await put(world, "n1", b"v", key_of(f"k{number}"), ttl_s=3, w=3)
         await put(world, "n1", b"v", ttl_s=3, w=3)
         actors = world.node("n1").stores.known(encode_key(KEY)).entries.keys()
-        before = world.counted()
+        before = world.sum_counters()
         await until(lambda: not rows(world, Table.OBJECTS), within_s=COLLECTED_S, every_s=0.5)
         await asyncio.sleep(0.5)
-        counted = world.counted() - before
+        counted = world.sum_counters() - before
         assert (counted["expired_keys_collected"], rows(world, Table.EXPIRIES)) == (21, 0)
         assert not counted.keys() & {"vnode_puts", "read_repairs", "exchange_keys_pulled"}
         await put(world, "n1", b"again", w=3)

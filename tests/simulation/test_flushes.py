@@ -6,7 +6,7 @@ from itertools import combinations
 
 import pytest
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
@@ -211,13 +211,15 @@ def test_full_disks_take_a_flush_and_then_writes_again():
         for machine in world.machines.values():
             machine.disk.bytes_max = 2**20
         for number in range(100):
-            [reply] = await redis(world, "n1", ("SET", f"k{number}", incompressible(50_000)))
+            [reply] = await redis(
+                world, "n1", ("SET", f"k{number}", make_incompressible_text(50_000))
+            )
             if reply != "OK":
                 break
         assert "no free space" in reply
         assert await redis(world, "n1", "FLUSHDB") == ["OK"]
         await until(lambda: not unswept(world), within_s=5, every_s=0.1)
-        assert await redis(world, "n1", ("SET", "k", incompressible(50_000))) == ["OK"]
+        assert await redis(world, "n1", ("SET", "k", make_incompressible_text(50_000))) == ["OK"]
 
     run(scenario, excused=BAD_DISK_ERRORS)
 

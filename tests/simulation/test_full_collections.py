@@ -63,7 +63,7 @@ def test_a_pop_that_a_quorum_cannot_store_takes_no_job():
         await say(world, "RPUSH", "k", *jobs(0, 20))
         await fill(world, nodes[2:], reserve_bytes=1000)
         assert await say(world, "RPUSH", "k", *jobs(20, 60)) == 60
-        await until(lambda: world.counted()["commits_failed"], within_s=5, every_s=0.5)
+        await until(lambda: world.sum_counters()["commits_failed"], within_s=5, every_s=0.5)
         world.crash(nodes[1])
         await until(lambda: nodes[1] not in world.node(nodes[0]).view.reachable, within_s=30)
         assert (await say(world, "LPOP", "k", at=nodes[0])).startswith("OOM")

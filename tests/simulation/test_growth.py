@@ -87,11 +87,11 @@ def is_held_by(world: World, *names: str) -> bool:
 def test_nodes_that_join_hide_no_write(seed):
     async def scenario(world):
         await asyncio.gather(*(world.start(name) for name in world.names[:3]))
-        await world.all_well()
+        await world.wait_until_healthy()
 
         async def grow():
             await asyncio.gather(*(world.start(name) for name in world.names[3:]))
-            await world.all_well()
+            await world.wait_until_healthy()
 
         await under_load(world, grow)
         assert is_held_by(world, *world.names)
@@ -106,7 +106,7 @@ def test_a_move_in_waves_hides_no_write():
 
         async def grow():
             await world.start(world.add_machine())
-            await world.all_well()
+            await world.wait_until_healthy()
 
         await under_load(world, grow)
         assert is_held_by(world, *world.names)
@@ -139,7 +139,7 @@ def test_nodes_that_leave_hide_no_write_and_hold_nothing_in_the_end(seed):
 def test_a_dead_machine_is_replaced_by_a_new_one_that_takes_its_replica_slots(seed):
     async def scenario(world):
         await asyncio.gather(*(world.start(name) for name in world.names[:4]))
-        await world.all_well()
+        await world.wait_until_healthy()
         before = world.node("n1").ring.placement.replicas
 
         async def exchange():
@@ -289,7 +289,7 @@ def test_a_move_names_what_it_waits_for_and_can_be_given_up_and_begun_again():
         await asyncio.sleep(15)
         assert world.node("n1").ring.placement.wanted == before
         await changed(world, Changes(join=["n4"]))
-        await world.all_well()
+        await world.wait_until_healthy()
         await check_all_there(world)
 
     in_world(1, Options(nodes=3), scenario)
@@ -366,7 +366,7 @@ def test_a_plan_is_committed_through_any_node_unless_the_members_have_changed():
         one = await world.call("n1", lambda node: node.plans.plan(Changes(weight={"n2": 2})))
         other = await world.call("n1", lambda node: node.plans.plan(Changes(leave=["n4"])))
         await world.call("n3", lambda node: node.plans.commit(one.plan))
-        await world.all_well()
+        await world.wait_until_healthy()
         assert world.node("n1").ring.loads(3) == {n.node: n.copies_then for n in one.nodes}
         with pytest.raises(BadRequest, match="has changed"):
             await world.call("n1", lambda node: node.plans.commit(other.plan))
@@ -388,7 +388,7 @@ def test_zones_in_the_settings_move_nothing_and_a_plan_spreads_replicas_over_the
         assert world.node("n1").ring.epoch == before
         await changed(world, Changes(zone=zones))
         assert (await status(world)).zones_shared
-        await world.all_well()
+        await world.wait_until_healthy()
         for nodes in world.node("n1").ring.placement.replicas:
             assert len({zones[node] for node in nodes}) == 3
         await check_all_there(world)
@@ -429,7 +429,7 @@ def test_a_cluster_that_lost_its_majority_changes_again_once_the_dead_are_remove
             await changed(world, Changes(dead=["n2", "n3"]))
         for name in ("n2", "n3"):
             await world.call("n1", lambda node, n=name: node.removal.remove(n, even_if_up=False))
-        await world.all_well()
+        await world.wait_until_healthy()
         world.crash("n1")
         await check_all_there(world, at="n4")
 
@@ -496,7 +496,7 @@ def test_a_restart_warns_only_of_a_zone_that_is_set_and_does_not_count(settings,
     async def scenario(world):
         await world.start_all()
         await changed(world, Changes(zone={"n2": "b"}, weight={"n2": 2}))
-        await world.all_well()
+        await world.wait_until_healthy()
         await world.stop("n2")
         world.machines["n2"].settings = settings
         await world.start("n2")

@@ -69,9 +69,9 @@ def test_a_replica_in_trouble_costs_no_read_more_than_twice_the_quiet_p99(fault,
             world.pause(victim)
         else:
             delay(world, victim, at, 0.05)
-        hedged = world.counted()["reads_hedged"]
+        hedged = world.sum_counters()["reads_hedged"]
         assert max(await latencies_s(world, at, 100, quorum)) <= 2 * quiet_p99_s
-        assert 0 < world.counted()["reads_hedged"] - hedged < 25
+        assert 0 < world.sum_counters()["reads_hedged"] - hedged < 25
 
     in_world(1, four_nodes(), scenario)
 

@@ -459,7 +459,7 @@ def test_a_hint_that_its_target_refuses_does_not_keep_a_deleted_key() -> None:
             store(request, respond)
 
         replica.put = refuse_the_hint  # type: ignore[method-assign]
-        await world.all_well()
+        await world.wait_until_healthy()
         assert hints_for(world, target) == 1
         assert await delete(world, coordinator, key, ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=3))
         assert tombstones(world, [key])
@@ -494,7 +494,7 @@ def test_hints_are_kept_but_not_delivered_where_handoff_is_off() -> None:
         await without(world, "n5")
         stored = hints_for(world, "n5")
         await world.start("n5")
-        await world.all_well()
+        await world.wait_until_healthy()
         await asyncio.sleep(30)
         assert hints_for(world, "n5") == stored > 0
         assert lacking(world)

@@ -73,7 +73,7 @@ def test_nodes_that_start_while_links_are_cut_agree_after_the_heal(seed: int, mo
             world.loop.call_later(rng.uniform(0, 8), world.network.heal, source, target)
         await asyncio.gather(*(world.start(name) for name in world.names))
         await asyncio.sleep(8)
-        await world.all_well(within_s=10)
+        await world.wait_until_healthy(within_s=10)
         assert len(rings(world)) == 1
 
     in_world(seed, Options(nodes=5, seeds=5), scenario)
@@ -109,7 +109,7 @@ def test_whatever_happens_while_nodes_join_they_agree_in_the_end(seed: int) -> N
 def test_a_node_that_comes_later_is_taken_in() -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names[:4]))
-        await world.all_well()
+        await world.wait_until_healthy()
         assert all("n5" not in primaries for [ring] in [rings(world)] for primaries in ring)
         await world.start_all()
         [ring] = rings(world)
@@ -124,11 +124,11 @@ def test_a_node_that_was_away_while_others_came_loses_no_write_when_it_returns(s
     async def scenario(world: World) -> None:
         *first, late = world.names[:3]
         await asyncio.gather(*(world.start(name) for name in [*first, late]))
-        await world.all_well()
+        await world.wait_until_healthy()
         world.crash(late)
         others = [name for name in world.names if name != late]
         await asyncio.gather(*(world.start(name) for name in others[2:]))
-        await world.all_well()
+        await world.wait_until_healthy()
         await world.start(late)
         await until(lambda: world.machines[late].serving, within_s=10, every_s=0.0005)
         keys = [key_of(f"k{number}") for number in range(50)]
@@ -174,7 +174,7 @@ def test_a_node_rises_above_whatever_is_said_of_it_and_all_believe_it() -> None:
         # It is taken up again, and removed, like any other.
         world.crash(N1)
         await world.start(N1)
-        await world.all_well()
+        await world.wait_until_healthy()
         assert rings(world) == before
         world.crash(N1)
         await until(lambda: world.peer_status("n2", N1) != "up", within_s=20)
@@ -303,14 +303,14 @@ def test_a_node_serves_no_sooner_than_it_knows_all_that_the_others_do(
     async def scenario(world: World) -> None:
         first = world.names if kind != "a new node" else world.names[:3]
         await asyncio.gather(*(world.start(name) for name in first))
-        await world.all_well()
+        await world.wait_until_healthy()
         if kind != "a new node":
             world.crash("n4")
         if kind == "an empty disk":
             world.wipe("n4")
         make_many_facts(world.node("n1"))
         await until(lambda: all(map(knows_all, world.running())), within_s=10)
-        assert len(world.views()) == 1
+        assert len(world.view_hashes()) == 1
         pieces.left = 3
         await world.start("n4")
         for _ in range(600):
@@ -321,7 +321,7 @@ def test_a_node_serves_no_sooner_than_it_knows_all_that_the_others_do(
         pieces.left = 1_000_000
         await until(lambda: world.node("n4").serving, within_s=10, every_s=0.001)
         assert knows_all(world.node("n4"))
-        await world.all_well()
+        await world.wait_until_healthy()
         assert max(pieces.sizes_bytes) <= PIECE_BYTES_MAX
 
     in_world(1, Options(nodes=4), scenario)
@@ -373,7 +373,7 @@ def test_nodes_that_each_accepted_what_fills_a_registry_agree_in_the_end(seed: i
                 node.view.learn(fact)
             assert number > 200
         world.network.heal_all()
-        await world.all_well(within_s=60)
+        await world.wait_until_healthy(within_s=60)
         for node in world.running():
             assert node.properties.size_bytes > 1.9 * REGISTRY_BYTES_MAX
             with pytest.raises(BadRequest, match="together"):
@@ -410,7 +410,7 @@ def test_a_node_whose_disk_is_busy_joins_as_soon_as_that_has_time():
         await asyncio.sleep(15)
         assert not world.node("n2").serving
         del engine.commit
-        await world.all_well()
+        await world.wait_until_healthy()
 
     in_world(1, Options(nodes=3), scenario)
 
@@ -445,7 +445,7 @@ def test_a_founder_whose_disk_is_overloaded_waits_and_founds_one_cluster(nodes: 
         await asyncio.sleep(20)
         assert not founder.serving
         engine.commit = commit
-        await world.all_well()
+        await world.wait_until_healthy()
         assert founded == {founder.view.placement.to_fact()}
 
     in_world(1, Options(nodes=nodes, seeds=nodes), scenario)

@@ -172,7 +172,7 @@ def test_tombstone2_a_tombstone_on_a_crashed_primary_does_not_eat_a_newer_value(
             await until(lambda: world.machines[first[0]].serving, within_s=20)
         await put(world, first[0], KEY, "new", TWO, context=context if with_context else None)
         await world.start(first[1])
-        await world.all_well()
+        await world.wait_until_healthy()
         await hints_gone(world)
         await asyncio.sleep(2 * COLLECTED_S)
         for name in world.names:

@@ -27,7 +27,7 @@ async def born(world):
 async def settled(world):
     await until(
         lambda: (
-            len(world.views()) == 1
+            len(world.view_hashes()) == 1
             and all(node.serving for node in world.running())
             and not world.disagreements()
         ),

@@ -122,7 +122,7 @@ def test_what_a_strict_quorum_has_is_listed_by_all_while_nodes_die_and_return(se
             await listings_are_right()
             await world.start(victim)
             await listings_are_right()
-            await world.all_well()
+            await world.wait_until_healthy()
             await listings_are_right()
 
     in_world(seed, FIVE, scenario)
@@ -134,7 +134,7 @@ def test_all_is_listed_while_a_node_joins(seed: int) -> None:
     async def scenario(world: World) -> None:
         for name in world.names[:4]:
             await world.start(name)
-        await world.all_well()
+        await world.wait_until_healthy()
         names = [f"k{number:03}" for number in range(150)]
         await write(world, names, W2)
         await settled(world, names)
@@ -144,7 +144,7 @@ def test_all_is_listed_while_a_node_joins(seed: int) -> None:
                 assert found == names
             await asyncio.sleep(0.05)
         await joining
-        await world.all_well()
+        await world.wait_until_healthy()
         assert len(await listed_by_all(world)) == 5
         assert any("n5" in primaries(world.node("n1"), key_of(name)) for name in names)
 
@@ -179,7 +179,7 @@ def test_each_side_of_a_cut_lists_what_its_stand_ins_took_and_all_list_it_all_af
                 assert len(await buckets(world, at)) == 1
         assert any(hints(world, key_of(name)) for name in meanwhile)
         world.network.heal_all()
-        await world.all_well()
+        await world.wait_until_healthy()
         await settled(world, meanwhile)
         for found in await listed_by_all(world):
             assert found == sorted(before + meanwhile)
@@ -227,7 +227,7 @@ def test_a_deleted_key_is_not_listed_by_the_replica_that_has_not_heard_of_it() -
         for key in [*map(key_of, names[:20]), lone]:
             await delete(world, "n1", key, STRICT_R2, STRICT_W2)
         await world.start("n3")
-        await world.all_well()
+        await world.wait_until_healthy()
         for found in await listed_by_all(world):
             assert found == sorted(names[20:])
         assert [await buckets(world, name) for name in world.names] == [[b"b"]] * 3
@@ -252,7 +252,7 @@ def test_a_replica_that_dies_in_the_middle_is_followed_by_another() -> None:
             world.crash(victim, silent=rng.random() < 0.5)
             assert await listing == names
             await world.start(victim)
-            await world.all_well()
+            await world.wait_until_healthy()
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(scans, "PAGE_KEYS", 3)
@@ -273,7 +273,7 @@ def test_a_key_is_listed_though_one_of_the_copies_that_were_acknowledged_cannot_
         await asyncio.sleep(NOTICED_S)
         await put(world, rotten, key, "x", STRICT_W2)
         await world.start(empty)
-        await world.all_well()
+        await world.wait_until_healthy()
         partition = world.node("n1").ring.partition_of(encode_key(key)).to_bytes(2, "big")
         storage_key = storage_key_of(partition, encode_key(key))
         world.corrupt(rotten, Table.OBJECTS, storage_key, world.rng("rot"))
@@ -293,7 +293,7 @@ def test_all_is_listed_while_two_nodes_join_at_the_same_time(seed: int) -> None:
     async def scenario(world: World) -> None:
         for name in world.names[:3]:
             await world.start(name)
-        await world.all_well()
+        await world.wait_until_healthy()
         names = [f"k{number:03}" for number in range(150)]
         await write(world, names, WriteQuorum(n=3, w=3))
         joining = [asyncio.ensure_future(world.start(name)) for name in world.names[3:]]
@@ -302,7 +302,7 @@ def test_all_is_listed_while_two_nodes_join_at_the_same_time(seed: int) -> None:
                 assert found == names
             await asyncio.sleep(0.05)
         await asyncio.gather(*joining)
-        await world.all_well()
+        await world.wait_until_healthy()
         assert len(await listed_by_all(world)) == 5
         new = {"n4", "n5"}
         assert any(new <= set(primaries(world.node("n1"), key_of(name))) for name in names)

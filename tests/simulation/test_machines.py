@@ -89,7 +89,7 @@ def test_a_machine_that_lost_its_disk_is_refilled(lost):
 def test_machines_that_start_one_after_the_other_end_with_replicas_apart():
     async def scenario(world):
         await asyncio.gather(*map(world.start, ["n1", "n4", "n2", "n5"]))
-        await world.all_well()
+        await world.wait_until_healthy()
         await world.start_all()
         for nodes in world.node("n1").view.placement.replicas:
             assert len(machines_of(world, nodes)) == 3
@@ -124,7 +124,7 @@ def test_at_level_1_such_a_node_waits_and_says_why_and_joins_after_the_upgrade(s
         with pytest.raises(LevelTooLow):
             await changed(world, Changes(weight={"n1": 0}))
         await upgrade(world)
-        await world.all_well()
+        await world.wait_until_healthy()
         assert settings.items() <= world.node("n1").view.placement.members["n4"]._asdict().items()
 
     in_world(1, THREE, scenario)

@@ -155,7 +155,7 @@ def test_nodes_that_restart_without_a_dead_one_can_replace_it():
         await asyncio.gather(*map(world.start, ["n1", "n2", world.add_machine(join="ask")]))
         await asyncio.sleep(4)
         await changed(world, Changes(replace={"n3": "n4"}))
-        await world.all_well()
+        await world.wait_until_healthy()
         assert await values(world, "n4") == {"secret"}
 
     in_world(1, THREE, scenario)
@@ -167,7 +167,7 @@ def test_a_removed_node_does_not_refill_an_empty_disk():
         await filled(world)
         world.crash("n4")
         await remove(world, "n1", ["n4"])
-        await world.all_well()
+        await world.wait_until_healthy()
         await delete_for_good(world)
         split(world, ["n1", "n2"], ["n3", "n4"])
         await world.start("n4")

@@ -71,7 +71,7 @@ def test_reads_of_the_quickest_replicas_are_as_stale_as_predicted(r):
                 there_s, back_s = legs(samples_s, at, replicas)
                 reading = ReadDelays(outward_s=there_s, return_s=back_s, r=r)
                 curve = simulate_visibility(writing, reading, np.random.default_rng(0), trials=50)
-                predicted.append(curve.chance(0.005))
+                predicted.append(curve.consistent_read_chance(0.005))
         assert np.mean(predicted) < 0.95
         assert np.mean(seen) == pytest.approx(np.mean(predicted), abs=0.02)
 

@@ -258,7 +258,7 @@ def test_a_claim_that_lost_replaces_neither_the_winner_nor_its_expiry(claim, rea
             expiry = await say(world, second, "PEXPIRETIME k")
             world.resume(first)
             answers.append(str(await loser).split()[0])
-            await world.all_well()
+            await world.wait_until_healthy()
             for node in (first, second, third):
                 assert await redis(world, node, read, "PEXPIRETIME k") == ["B", expiry]
         assert not {"OK", "1"} & set(answers)
@@ -467,7 +467,7 @@ def test_a_set_goes_to_the_first_primary_unless_every_read_finds_it(r, forwarded
     async def _(world, _first, second, _third):
         await world.ask(second, lambda api: api.buckets.change(DATABASES[0], {"r": r}))
         assert await say(world, second, "SET k v") == "OK"
-        assert world.counted()["coord_redirs"] == forwarded
+        assert world.sum_counters()["coord_redirs"] == forwarded
 
 
 def test_an_exec_does_not_run_after_its_watched_key_has_expired():

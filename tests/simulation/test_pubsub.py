@@ -117,7 +117,7 @@ def test_a_frozen_node_delays_one_subscription_and_catches_up():
 def test_a_gateway_has_subscribers_and_publishers():
     async def story(world):
         await world.start(gateway := world.add_machine(weight=0, redis_port=6379))
-        await world.all_well()
+        await world.wait_until_healthy()
         sockets = [await subscribed(world, node) for node in (gateway, "n1")]
         assert [await publish(world, node, node) for node in (gateway, "n2")] == [2, 2]
         assert [*map(texts, sockets)] == [[gateway, "n2"]] * 2

@@ -100,7 +100,7 @@ def test_a_page_costs_one_message_for_each_node_and_no_read():
             await store(world, f"k{number:02}", f"u{number % 10}", w=3)
         assert await found(world, "u3") == ["k03", "k13", "k23"]
         assert await begun_with(world, b"k1") == [b"k1%d" % number for number in range(10)]
-        assert (len(asked), world.counted()["vnode_gets"]) == (4, 0)
+        assert (len(asked), world.sum_counters()["vnode_gets"]) == (4, 0)
 
     asked = []
     with replaced(QueryAnswers, "_page", lambda right: lambda *a: asked.append(1) or right(*a)):

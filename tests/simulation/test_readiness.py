@@ -60,7 +60,7 @@ def test_the_side_of_a_split_that_lacks_a_quorum_fails_until_it_heals(nodes, apa
         await asyncio.sleep(2)
         assert await named(world) == [redis if one[1] in redis else "" for one in world.names]
         await world.end_faults()
-        await world.all_well()
+        await world.wait_until_healthy()
         assert await passing(world, world.names) == ("12345"[:nodes],) * 2
         await asyncio.sleep(2)
         assert await named(world) == ["12345"[:nodes]] * nodes
@@ -90,7 +90,7 @@ def test_gateways_do_not_make_the_side_of_a_split_the_larger_one():
         await world.start_all()
         for _ in range(2):
             await world.start(world.add_machine(weight=0))
-        await world.all_well()
+        await world.wait_until_healthy()
         for one, other in product(["n1", "n4", "n5"], ["n2", "n3"]):
             world.network.cut(one, other, Cut.REFUSE)
             world.network.cut(other, one, Cut.REFUSE)

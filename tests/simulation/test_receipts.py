@@ -247,7 +247,7 @@ def test_a_read_names_whom_it_repaired() -> None:
         world.crash(stale)
         await put(world, first[0], key, "x", WRITE)
         await world.start(stale)
-        await world.all_well()
+        await world.wait_until_healthy()
         was_read, _ = await read(world, first[0], key)
         assert outcomes(was_read)[stale] is Outcome.MISSING
         assert [(answer.node, answer.outcome) for answer in was_read.repairs] == [

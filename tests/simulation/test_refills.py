@@ -60,7 +60,7 @@ def test_a_refill_has_its_least_rate_and_gets_each_key_about_once(rate):
         await refill_begun(world)
         assert 0.95 * rate < ALL_BYTES / await refill_s(world) < rate + RATE / 4
         assert not unsettled(world, KEYS)
-        counted = world.counted()
+        counted = world.sum_counters()
         assert counted["exchange_keys_pulled"] + counted["exchange_keys_pushed"] < 1.1 * len(KEYS)
 
     in_world(1, options(refill_bytes_per_s_min=rate), scenario)
@@ -145,7 +145,7 @@ def test_anti_entropy_also_waits_while_a_refill_compares_large_partitions(monkey
         await filled(world)
         await refill_begun(world)
         await refill_s(world)
-        assert not world.counted()["exchange_keys_compared"]
+        assert not world.sum_counters()["exchange_keys_compared"]
 
     in_world(1, replace(options(refill_bytes_per_s_min=0), partitions=8), scenario)
 

@@ -42,7 +42,7 @@ def test_a_frozen_node_is_slow_then_away_then_back():
         away = await verdict(world)
         assert (away.tone, away.away, away.live) == ("warn", ["n3"], [0, 0, 32, 0])
         world.resume("n3")
-        await world.all_well()
+        await world.wait_until_healthy()
         assert (await verdict(world)).tone == "ok"
         history = await world.call("n1", lambda node: node.reports.history())
         assert [event.text for event in history.events[-2:]] == ["n3 down", "n3 back"]
@@ -155,7 +155,7 @@ def test_a_join_that_waits_for_a_dead_node_names_both():
     async def scenario(world):
         for name in world.names[:4]:
             await world.start(name)
-        await world.all_well()
+        await world.wait_until_healthy()
         world.crash("n3")
         await world.start("n5")
         await asyncio.sleep(15)
@@ -248,7 +248,7 @@ def test_a_raised_n_val_adds_no_live_replica_before_the_placement_follows(bucket
         await world.start_all()
         await resize(world, b"other", 3)
         await resize(world, bucket, 1)
-        await world.all_well()
+        await world.wait_until_healthy()
         world.crash("n4")
         await until(lambda: world.peer_status("n1", "n4") == "down", within_s=60, every_s=1)
         before = await world.call("n1", lambda node: node.reports.partitions())

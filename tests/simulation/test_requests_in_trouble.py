@@ -134,7 +134,7 @@ def test_a_stand_in_that_was_restarted_still_hands_off(holder_returns_first: boo
         for name in [holder, target] if holder_returns_first else [target, holder]:
             await asyncio.sleep(10)
             await world.start(name)
-            await world.all_well()
+            await world.wait_until_healthy()
         await until(lambda: not unsettled(world, [key]), within_s=10)
 
     in_world(1, FIVE, scenario)

@@ -95,7 +95,7 @@ def test_another_number_of_replicas_hides_no_write(sizes):
         async def resize(n):
             at = world.names[n % len(world.names)]
             await world.call(at, lambda node: node.bucket_properties.change(B, {"n_val": n}))
-            await world.all_well()
+            await world.wait_until_healthy()
 
         await resize(sizes[0])
         async with asyncio.TaskGroup() as group:
@@ -153,11 +153,11 @@ def test_the_status_is_not_settled_between_a_change_of_n_val_and_its_move():
 
     async def scenario(world):
         await world.start_all()
-        await world.all_well()
+        await world.wait_until_healthy()
         status = await world.call("n2", change)
         assert not status.moves
         assert not status.is_settled
-        await world.all_well()
+        await world.wait_until_healthy()
         assert (await world.call("n2", lambda node: node.elasticity.plans.status())).is_settled
 
     in_world(1, Options(nodes=4), scenario)
@@ -168,7 +168,7 @@ def test_a_listing_that_outlasts_two_changes_of_n_val_omits_no_key():
     async def scenario(world):
         async def resize(n):
             await world.call("n2", lambda node: node.bucket_properties.change(B, {"n_val": n}))
-            await world.all_well()
+            await world.wait_until_healthy()
 
         async def listed(node):
             pages = node.key_lister.keys(B, ReadQuorum(n=5, r=1), Conflicts.SIBLINGS, timeout_s=600)
@@ -201,7 +201,7 @@ def test_such_a_listing_asks_the_new_replicas_about_keys_that_one_of_them_shows_
         async def resize(n):
             whole_type, changes = Bucket(b"t", b""), {"n_val": n}
             await world.call("n2", lambda node: node.bucket_properties.change(whole_type, changes))
-            await world.all_well()
+            await world.wait_until_healthy()
 
         async def store(at, key, state):
             merge = partial(
@@ -242,7 +242,7 @@ def test_buckets_with_fewer_replicas_than_their_type_are_listed_through_any_node
     async def scenario(world):
         await world.start_all()
         await world.call("n2", lambda node: node.bucket_properties.change(B, {"n_val": 1}))
-        await world.all_well()
+        await world.wait_until_healthy()
         await put(world, "n1", key_of("k"), "v", WriteQuorum(n=1, w=1))
         assert [await world.call(at, listed) for at in world.names] == [[BUCKET]] * 3
 

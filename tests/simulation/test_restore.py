@@ -37,7 +37,7 @@ def test_backups_made_around_a_move_restore_every_key_and_no_read_misses_one(joi
         await world.start_all()
         bucket = Bucket(DEFAULT_BUCKET_TYPE, BUCKET)
         await world.call("n1", lambda node: node.bucket_properties.change(bucket, {"n_val": n}))
-        await world.all_well()
+        await world.wait_until_healthy()
         for key in KEYS:
             await put(world, "n1", key, "v", WriteQuorum(n=n, w=n, sloppy=False))
         old, new = world.names, [world.add_machine() for _ in range(joiners)]

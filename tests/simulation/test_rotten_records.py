@@ -100,7 +100,7 @@ def test_a_replica_that_lost_its_record_does_not_vote_for_nothing() -> None:
         await asyncio.sleep(3)
         await put(world, rotten, key, "acked", WriteQuorum(n=3, w=2, sloppy=False))
         await world.start(away)
-        await world.all_well()
+        await world.wait_until_healthy()
         world.corrupt(rotten, Table.OBJECTS, storage_key_in(world, key), world.rng("rot"))
         world.pause(slow)
         world.loop.call_later(0.5, world.resume, slow)

@@ -95,9 +95,9 @@ def test_a_command_that_waits_for_a_hung_disk_is_passed_on(asked):
     async def scenario(world):
         await fall_sick(world, hung_disk, "n1")
         assert await send(world, asked, f"INCR {key_of(world, 'n1')}") == [1]
-        before = world.counted()["coord_redirs"]
+        before = world.sum_counters()["coord_redirs"]
         assert await HttpSocket(world, "n1").ask("/PUT", "k", "x") == "OK"
-        assert world.counted()["coord_redirs"] == before + 1
+        assert world.sum_counters()["coord_redirs"] == before + 1
 
     in_world(1, OPTIONS, scenario)
 
@@ -145,7 +145,7 @@ def test_gateways_do_not_make_slow_disks_lag():
         storing = world.names
         for _ in storing:
             await world.start(world.add_machine(weight=0))
-        await world.all_well()
+        await world.wait_until_healthy()
         for name in storing:
             slow_disk(world, name, 0.6)
         for _ in range(5):

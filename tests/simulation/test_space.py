@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.config import ClusterConfig
@@ -45,7 +45,7 @@ NO_REPAIR = replace(
     settings=replace(THREE.settings, hinted_handoff=False, anti_entropy=False, read_repair=False),
 )
 DISK_BYTES = 400_000
-TEXT = incompressible(10_000)
+TEXT = make_incompressible_text(10_000)
 BODY = TEXT.encode()
 
 
@@ -120,7 +120,7 @@ def split(world, side, other_side):
 
 
 async def replaced(world, count=1):
-    await until(lambda: world.counted()["expired_keys_replaced"] >= count, within_s=20)
+    await until(lambda: world.sum_counters()["expired_keys_replaced"] >= count, within_s=20)
 
 
 # -- expired keys --------------------------------------------------------------------------------
@@ -149,7 +149,7 @@ def test_nothing_is_replaced_while_there_is_space():
         await only(world, "n1", "n2")
         await put(world, "n1", key("plain"), ttl_s=1)
         await asyncio.sleep(20)
-        assert not world.counted()["expired_keys_replaced"]
+        assert not world.sum_counters()["expired_keys_replaced"]
 
 
 @pytest.mark.parametrize("is_for_hints", [False, True])
@@ -222,7 +222,7 @@ def test_an_extension_that_another_replica_has_keeps_the_key(is_typed):
         await only(world, "n1", "n2")
         world.machines["n1"].disk.full = True
         await asyncio.sleep(20)
-        assert world.counted()["expired_keys_replaced"] == 1  # the other key
+        assert world.sum_counters()["expired_keys_replaced"] == 1  # the other key
         assert await say(world, "n1", "GET k") == (TEXT if is_typed else None)
         assert await shown(world, "n1", key("plain")) == ([] if is_typed else [BODY])
 
@@ -316,7 +316,7 @@ def test_an_extension_that_only_stand_ins_have_stored_keeps_the_key():
         fill(world, *primaries(world.node("n1"), key("carts")))
         await add(TEXT[::-1].encode(), 1000, w=2)
         await asyncio.sleep(15)
-        assert not world.counted()["expired_keys_replaced"]
+        assert not world.sum_counters()["expired_keys_replaced"]
 
 
 def test_expired_keys_of_a_sloppy_bucket_make_way_while_one_node_of_five_is_down():
@@ -345,7 +345,7 @@ def test_an_extension_below_the_quorums_of_its_bucket_is_lost_whole_with_its_nod
 def test_a_full_replica_that_lacks_a_deleted_key_does_not_hold_up_its_collection():
     @story()
     async def _(world):
-        await world.all_well()
+        await world.wait_until_healthy()
         first, second, full = primaries(world.node("n1"), key("plain"))
         fill(world, full)
         await put(world, first, key("plain"), b"v", ttl_s=1)
@@ -411,9 +411,9 @@ def test_a_bucket_with_eviction_refuses_no_write_and_spares_the_others(bucket_ty
             await asyncio.gather(*writes)
         left = [n for n in names if await shown(world, "n1", key(bucket_type, n))]
         assert len(left) * len(BODY) > DISK_BYTES / 5
-        assert len(left) + world.counted()["evicted_keys"] in range(len(names), 2 * len(names))
+        assert len(left) + world.sum_counters()["evicted_keys"] in range(len(names), 2 * len(names))
         assert [await shown(world, "n2", one) for one in kept] == [[BODY]] * 3
-        assert not world.counted()["commits_failed"]
+        assert not world.sum_counters()["commits_failed"]
 
 
 def test_a_replica_goes_on_evicting_while_another_is_always_first(monkeypatch):
@@ -444,7 +444,7 @@ def test_the_nearest_expiries_go_first():
             await put(world, "n1", key("nearest", number), ttl_s=100 if number % 6 else 1000)
         for number in range(0, 60, 6):
             assert await shown(world, "n1", key("nearest", number)) == [BODY]
-        assert world.counted()["evicted_keys"] > 20
+        assert world.sum_counters()["evicted_keys"] > 20
 
 
 def test_an_evicted_key_of_a_redis_database_shows_no_older_value_of_an_absent_node():
@@ -458,7 +458,7 @@ def test_an_evicted_key_of_a_redis_database_shows_no_older_value_of_an_absent_no
         await only(world, "n1", "n2")
         await say(world, "n1", f"SET k {TEXT}")
         fill(world, "n1")
-        await until(lambda: world.counted()["evicted_keys"] == 1, within_s=5)
+        await until(lambda: world.sum_counters()["evicted_keys"] == 1, within_s=5)
         await only(world, "n2", "n3")
         assert await say(world, "n3", "GET k") is None
 
@@ -474,7 +474,7 @@ def test_small_keys_are_evicted_only_as_far_as_their_collection_will_free_enough
         space = world.node("n1").stores.objects.space
         await until(lambda: space.is_short, within_s=5)
         await until(lambda: not space.is_short, within_s=60, every_s=0.5)
-        assert 0 < world.counted()["evicted_keys"] < 100
+        assert 0 < world.sum_counters()["evicted_keys"] < 100
 
 
 @pytest.mark.parametrize("failing", ["n1", "n2"])
@@ -494,7 +494,7 @@ def test_a_write_that_the_free_space_is_too_scattered_for_is_stored_after_more_e
 
         disk.store = store_in_one_piece
         await put(world, "n1", key("drawn", "large"))
-        assert world.counted()["commits_failed"]
+        assert world.sum_counters()["commits_failed"]
 
 
 @pytest.mark.parametrize("has_term", [False, True])
@@ -537,5 +537,5 @@ def test_an_expired_key_stays_while_a_majority_in_reach_does_not_answer(monkeypa
             patch.setattr("dynamo.node.extensions.space.replica_survey.call_all", ask_in_vain)
             world.machines["n1"].disk.full = True
             await until(lambda: len(unanswered) >= 2, within_s=20)
-            assert not world.counted()["expired_keys_replaced"]
+            assert not world.sum_counters()["expired_keys_replaced"]
         await replaced(world)

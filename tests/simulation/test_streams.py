@@ -63,7 +63,7 @@ async def filled(world, keys=KEYS):
 
 async def grown(world):
     await world.start(world.add_machine())
-    await world.all_well()
+    await world.wait_until_healthy()
     assert "n4" in world.node("n1").ring.nodes
 
 
@@ -198,7 +198,7 @@ def test_a_stream_skips_a_bucket_of_which_the_node_is_no_replica():
         await world.start_all()
         bucket = Bucket(b"default", b"a")
         await world.call("n1", lambda node: node.bucket_properties.change(bucket, {"n_val": 1}))
-        await world.all_well()
+        await world.wait_until_healthy()
         owner, other, _ = world.node("n1").ring.placement.replicas[0]
         await hold(world, [owner], lone, state(A, bytes(range_streamer.PAGE_BYTES_MAX)))
         await hold(world, [owner], later)

@@ -70,7 +70,7 @@ def test_full_nodes_go_on_answering_while_a_node_joins():
         await world.start(world.add_machine())
         await until(lambda: world.node("n4").ring.epoch > 1, within_s=10)
         assert await missed(world, "n4", ReadQuorum(n=3, r=3, sloppy=False)) == 0
-        await world.all_well()
+        await world.wait_until_healthy()
 
     in_world(1, replace(THREE, nodes=5), scenario, excused=FULL_DISK)
 
@@ -88,7 +88,7 @@ def test_a_new_node_cures_a_full_cluster_in_which_each_node_has_missed_writes():
                     await put(world, name, key_of(f"{name}-{number}"), "v", ALL)
             fill(world, [name])
         await world.start(world.add_machine())
-        await world.all_well(within_s=120)
+        await world.wait_until_healthy(within_s=120)
         disks = [machine.disk for machine in world.machines.values()]
         await until(lambda: all(disk.room_bytes > 2000 for disk in disks), within_s=20)
         await write(world, [key_of("again")])
@@ -106,7 +106,7 @@ def test_a_move_ends_although_refused_writes_keep_the_trees_of_full_nodes_from_l
             node.stores.trees.load_page = lambda *_: False
             node.stores.trees.unload(range(THREE.partitions))
         await world.start(world.add_machine())
-        await world.all_well(within_s=10)
+        await world.wait_until_healthy(within_s=10)
         assert all(
             "n4" in holders(world, k) for k in KEYS if "n4" in primaries(world.node("n4"), k)
         )
@@ -140,7 +140,7 @@ def test_a_node_without_free_space_for_its_share_is_taken_in_only_once_it_has_it
         assert world.node("n1").ring.placement.voters == {"n1", "n2", "n3", large}
         assert "free space" in (await waits(world))[small]
         world.machines[small].disk.bytes_max = 50_000
-        await world.all_well()
+        await world.wait_until_healthy()
 
     in_world(1, THREE, scenario)
 
@@ -220,7 +220,7 @@ def test_writes_of_three_of_five_outlive_two_nodes_that_die_while_n_val_rises():
             del node.maintenance.puller.pause
         await asyncio.sleep(2)
         await changed(world, Changes(dead=["n1", "n2"]), at="n4")
-        await world.all_well(within_s=60)
+        await world.wait_until_healthy(within_s=60)
         assert min(len(holders(world, key)) for key in KEYS) >= 3
 
     no_repair = replace(THREE.settings, read_repair=False, anti_entropy=False)

@@ -133,7 +133,7 @@ def test_the_read_of_an_update_asks_one_peer_and_checks_no_other():
         for _ in range(20):
             await world.call("n1", lambda _: at.update(KEYS[0], update, read, write, timeout_s=5))
         await asyncio.sleep(1)
-        counted = world.counted()
+        counted = world.sum_counters()
         assert counted["vnode_gets"] == 2 * 20 + counted["reads_hedged"]
 
     in_world(1, Options(settings=replace(Options().settings, anti_entropy=False)), scenario)

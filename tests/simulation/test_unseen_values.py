@@ -29,7 +29,7 @@ async def in_a_split(world):
             await asyncio.gather(*(clients.take(step, node, name) for name in 2 * NAMES))
             await until(lambda: world.node("n1").view.reachable == {"n1"}, within_s=30)
     await world.heal_all()
-    await until(lambda: not world.unsettled(), within_s=120, every_s=1)
+    await until(lambda: not world.describe_unsettled(), within_s=120, every_s=1)
     await clients.judge()
     assert clients.counts["keys missed by stand-ins"]
     assert clients.counts["foreign contexts taken"]
@@ -68,7 +68,7 @@ def test_a_loose_redis_database_misses_keys_unless_it_asks_for_a_primary(primari
         await send(world, "n1", *(f"SET {name} x" for name in names))
         loose = {**ANY_NODE, "sloppy_quorum": True, "pr": primaries, "pw": primaries}
         assert not await world.ask("n1", lambda api: api.buckets.change(DATABASES[0], loose))
-        await until(lambda: not world.unsettled(), within_s=30)
+        await until(lambda: not world.describe_unsettled(), within_s=30)
         split(world, ["n1"], world.names[1:])
         await until(lambda: world.node("n1").view.reachable == {"n1"}, within_s=30)
         for line in ("DBSIZE", "EXISTS {}", "EXPIRE {} 99", "DEL {}"):

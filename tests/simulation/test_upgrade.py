@@ -67,7 +67,7 @@ def test_a_new_cluster_has_the_highest_level_before_it_serves():
 def test_a_cluster_founded_without_a_seed_gets_the_level_when_that_seed_comes():
     async def scenario(world):
         await world.start("n1")
-        await world.all_well()
+        await world.wait_until_healthy()
         assert levels(world) == {1}
         await world.start_all()
         await until(lambda: levels(world) == {LEVEL_MAX}, within_s=5)
@@ -169,7 +169,7 @@ def test_a_kill_at_any_step_leaves_a_cluster_that_serves_and_can_be_upgraded_aga
         await put(world, "n3", KEY, "after", WriteQuorum(n=3, w=2), context=seen.context)
         await world.start_all()
         await upgrade(world, "n3")
-        await world.all_well()
+        await world.wait_until_healthy()
         assert (levels(world), locks(world)) == ({LEVEL_MAX}, [LEVEL_MAX] * 3)
         return was_over
 

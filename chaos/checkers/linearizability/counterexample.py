@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from chaos.checkers.linearizability import register
 from chaos.checkers.linearizability.register import Call, RegisterSearch, State
-from chaos.checkers.recordings.values import named
+from chaos.checkers.recordings.values import parse_value_name
 
 
 class ShrinkPredicate:
@@ -226,7 +226,7 @@ def _name(state: State) -> str:
 
 
 def _text_name(text: str) -> str:
-    value = named(text)
+    value = parse_value_name(text)
     return text[:24] if value is None else f"{value.client}#{value.number}"
 
 

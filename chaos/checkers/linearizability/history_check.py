@@ -18,7 +18,12 @@ from typing import Final
 
 from chaos.checkers.linearizability import counterexample
 from chaos.checkers.linearizability.counterexample import ShrinkPredicate
-from chaos.checkers.linearizability.register import NOTHING, RegisterSearch, call_indexes, calls_of
+from chaos.checkers.linearizability.register import (
+    NOTHING,
+    RegisterSearch,
+    call_indexes,
+    make_register_calls,
+)
 from chaos.checkers.recordings.recording import Operation
 from chaos.checkers.support.objects import group_by_key
 
@@ -65,7 +70,7 @@ def check(
     operations: Iterable[Operation], initial: str | None = None, *, steps_max: int = STEPS_MAX
 ) -> Result:
     """Search for an order of all operations on one key, whose first value is `initial`."""
-    calls = calls_of(operations)
+    calls = make_register_calls(operations)
     at_first = NOTHING if initial is None else (initial,)
     found = RegisterSearch(calls, at_first).run(steps_max)
     if found is None:

@@ -21,7 +21,7 @@ A step without calls is a spontaneous change of state, such as an expiry.
 """
 
 
-class Found(NamedTuple, Generic[_Call]):
+class SearchResult(NamedTuple, Generic[_Call]):
     """The result of a search: a complete order, or else the longest that was found."""
 
     complete: bool
@@ -69,10 +69,10 @@ class OrderSearch(ABC, Generic[_Call, _State]):
     def moves(self, state: _State, ready: list[int]) -> Iterable[Move[_State]]:
         """The steps to try, best first. `ready` has the calls that may be next, oldest first."""
 
-    def run(self, steps_max: int) -> Found[_Call] | None:
+    def run(self, steps_max: int) -> SearchResult[_Call] | None:
         """Search; None if that took more than `steps_max` steps."""
         if not self._bounded:
-            return Found(complete=True, order=[])
+            return SearchResult(complete=True, order=[])
         path: list[Sequence[int]] = []
         longest = path.copy()
         tried: set[tuple[int, int, int, _State]] = set()
@@ -83,7 +83,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
                 if len(path) > len(longest):
                     longest = path.copy()
                 if not path:
-                    return Found(complete=False, order=self._calls_of(longest))
+                    return SearchResult(complete=False, order=self._calls_of(longest))
                 untried.pop()
                 self.take_back(path.pop())
                 continue
@@ -91,7 +91,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
             self.place(numbers)
             first = self._first_missing()
             if first >= self._bounded:
-                return Found(complete=True, order=self._calls_of([*path, numbers]))
+                return SearchResult(complete=True, order=self._calls_of([*path, numbers]))
             # Drop the bits below the first unplaced call, which are all set. Few later calls are
             # placed, so the key in `tried` stays small.
             bounded = (self.placed & self._returned_calls_mask) >> first

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from chaos.checkers.linearizability.order_search import Found as Found
 from chaos.checkers.linearizability.order_search import Move, OrderSearch
+from chaos.checkers.linearizability.order_search import SearchResult as SearchResult
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 
 State = tuple[str, ...]
@@ -44,7 +44,7 @@ class Call(NamedTuple):
         return self.until_s == math.inf
 
 
-def calls_of(operations: Iterable[Operation]) -> list[Call]:
+def make_register_calls(operations: Iterable[Operation]) -> list[Call]:
     """The operations that constrain an order, by invocation."""
     calls = [call for operation in operations if (call := _call(operation)) is not None]
     return sorted(drop_unread_writes(calls), key=lambda call: (call.from_s, call.operation))

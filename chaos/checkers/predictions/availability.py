@@ -102,18 +102,18 @@ def _slots(
 # ---- who reaches whom
 
 
-def reach_except(cut: Collection[tuple[str, str]]) -> Reaches:
+def reachability_except(cut: Collection[tuple[str, str]]) -> Reaches:
     """All nodes reach each other, except for these pairs of coordinator and node."""
     broken = frozenset(cut)
     return lambda coordinator, node: (coordinator, node) not in broken
 
 
-def reach_without_nodes(nodes: Collection[str]) -> Reaches:
+def reachability_without_nodes(nodes: Collection[str]) -> Reaches:
     """These nodes are dead; all others reach each other."""
     return lambda coordinator, node: coordinator not in nodes and node not in nodes
 
 
-def reach_in_trial(trial: Trial) -> Reaches:
+def reachability_in_trial(trial: Trial) -> Reaches:
     """Who reached whom in a trial whose faults were all in force together."""
     down, cut = set[str](), set[tuple[str, str]]()
     for fault in trial.head.faults:
@@ -122,7 +122,7 @@ def reach_in_trial(trial: Trial) -> Reaches:
         elif fault.kind == "cut":
             kind = CutKind(trial.head.cut or CutKind.DROP)
             cut |= unanswered_pairs(map(Direction.parse, fault.targets), kind)
-    connected, alive = reach_except(cut), reach_without_nodes(down)
+    connected, alive = reachability_except(cut), reachability_without_nodes(down)
     return lambda coordinator, node: connected(coordinator, node) and alive(coordinator, node)
 
 

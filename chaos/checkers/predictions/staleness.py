@@ -67,7 +67,7 @@ class VisibilityCurve:
     def trials(self) -> int:
         return len(self._visible_after_s)
 
-    def chance(self, after_s: float) -> float:
+    def consistent_read_chance(self, after_s: float) -> float:
         """That a read so long after the acknowledgement is consistent, 0 to 1."""
         return int(np.searchsorted(self._visible_after_s, after_s, side="right")) / self.trials
 

@@ -100,7 +100,7 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
         return {"linearizable_reads": True} if self.linearizable else {}
 
     @property
-    def overlaps(self) -> bool:
+    def has_overlapping_quorums(self) -> bool:
         """Whether every read quorum shares a primary with every write quorum."""
         r, w = (0, 0) if self.sloppy else (self.r, self.w)
         return max(r, self.pr) + max(w, self.pw) > self.n

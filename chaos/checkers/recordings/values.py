@@ -71,12 +71,12 @@ class TaggedValue:
 
 
 @lru_cache(maxsize=16)
-def incompressible(size_bytes: int) -> str:
+def make_incompressible_text(size_bytes: int) -> str:
     """Text that nodes cannot shrink by compression, for filling disks and links."""
     return b64encode(shake_128(b"text").digest(size_bytes)).decode()[:size_bytes]
 
 
-def named(text: str) -> TaggedValue | None:
+def parse_value_name(text: str) -> TaggedValue | None:
     """Parse the name of a value; None if it is damaged."""
     head, _, check = text.rpartition(SEPARATOR)
     fields = head.split(SEPARATOR)
@@ -92,13 +92,13 @@ def text_of(body: bytes, content_type: str | None = None, meta: Metadata | None 
     """A stored value as recordings have it. Content type and metadata are checked if given.
 
     Returns:
-        The value's name if every byte is as it was written; else what is wrong, which `named` takes
-        for no value.
+        The value's name if every byte is as it was written; else what is wrong, which
+        `parse_value_name` takes for no value.
     """
     fields = body.split(SEPARATOR.encode(), _FIELDS_MAX)
     name = SEPARATOR.encode().join(fields[:_FIELDS_MAX])
     text = name.decode(errors="backslashreplace")
-    value = named(text)
+    value = parse_value_name(text)
     if value is None:
         begins = body[:_UNKNOWN_BYTES_MAX].decode(errors="backslashreplace")
         is_all = len(body) <= _UNKNOWN_BYTES_MAX

@@ -29,7 +29,7 @@ from chaos.checkers.recordings.recording import (
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support import processes
 from chaos.checkers.support.processes import ProcessSamples
-from chaos.checkers.support.spans import inner_span, merge_windows, outer_span
+from chaos.checkers.support.spans import certain_fault_span, merge_windows, possible_fault_span
 
 FELT: Final = Rule("every fault had an effect", "fault")
 PROVED: Final = Rule("the lab's faults passed their self-test", "probe")
@@ -72,7 +72,7 @@ class _Scene:
         self.trial = trial
         self._operations = sorted(trial.operations, key=lambda operation: operation.invoked_s)
         self._invoked_s = [operation.invoked_s for operation in self._operations]
-        spans = [outer_span(fault, trial.head.duration_s) for fault in trial.head.faults]
+        spans = [possible_fault_span(fault, trial.head.duration_s) for fault in trial.head.faults]
         self._broken = merge_windows(span for span in spans if not self.is_all(span))
         self.calm = [o for o in self._operations if self.is_calm(o.invoked_s, o.returned_s)]
         self.lives: Sequence[ProcessSamples] = processes.samples_by_process(trial.samples)
@@ -152,7 +152,7 @@ def check(trial: Trial) -> RuleOutcome:
     scene = _Scene(trial)
     felt, unfelt = dict[str, float | None](), []
     for fault in trial.head.faults:
-        span = outer_span(fault, trial.head.duration_s)
+        span = possible_fault_span(fault, trial.head.duration_s)
         window = _Window(scene=scene, fault=fault, span=span)
         signs = (sign(window) for sign in _SIGNS.get(fault.kind, ()))
         if sign := next(filter(None, signs), None):
@@ -302,7 +302,7 @@ def _started_anew(window: _Window) -> Numbers:
 
 def _kept_waiting(window: _Window) -> Numbers:
     """The node answered none of the requests of the first half of its pause before that ended."""
-    from_s, until_s = inner_span(window.fault, window.span.until_s)
+    from_s, until_s = certain_fault_span(window.fault, window.span.until_s)
     early = window.scene.asked(Window(from_s, (from_s + until_s) / 2))
     waits = [one.returned_s >= until_s for one in early if one.node in window.nodes]
     return {"requests_that_waited": len(waits)} if waits and all(waits) else {}

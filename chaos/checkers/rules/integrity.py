@@ -10,7 +10,7 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.recordings.values import named
+from chaos.checkers.recordings.values import parse_value_name
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import Place
 
@@ -38,7 +38,7 @@ class _Written:
 
     def fault_of(self, place: Place, text: str, seen_s: float) -> _Flaw | None:
         """What is wrong with a text that was seen at a place."""
-        value = named(text)
+        value = parse_value_name(text)
         if value is None:
             return "damaged", f"a damaged value: {text[:120]!r}"
         if value.key != place[1]:

@@ -25,7 +25,8 @@ def intersecting_modes(trial: Trial) -> frozenset[str]:
     return frozenset(
         mode.name
         for mode in trial.head.modes
-        if mode.overlaps and (mode.conflicts is Conflicts.SIBLINGS or not has_wrong_clock)
+        if mode.has_overlapping_quorums
+        and (mode.conflicts is Conflicts.SIBLINGS or not has_wrong_clock)
     )
 
 

@@ -112,7 +112,7 @@ def _own_writes(session: Sequence[Operation], rule: MissedWriteFinder) -> list[V
     found: list[Violation] = []
     for read in filter(missed_writes.is_answered_read, session):
         before = [write for write in writes if write.returned_s < read.invoked_s]
-        if missed := rule.missed(read, before):
+        if missed := rule.find_missed_writes(read, before):
             found.append(_violation(Guarantee.READ_YOUR_WRITES, read, missed))
     return found
 
@@ -148,7 +148,7 @@ class _Past:
         before = [
             self._writers[text] for text, at_s in self._shown.items() if at_s < read.invoked_s
         ]
-        missed = self._rule.missed(read, before)
+        missed = self._rule.find_missed_writes(read, before)
         if not missed and self._newest is not None and self._flips(read, self._newest):
             return [self._writers[self._newest]]
         return missed

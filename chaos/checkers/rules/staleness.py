@@ -72,7 +72,7 @@ def _read_checks_of_one(
     writes = missed_writes.acknowledged_writes(operations)
     acknowledged_s = [write.returned_s for write in writes]
     return [
-        _read_check(read, before, rule.missed(read, before))
+        _read_check(read, before, rule.find_missed_writes(read, before))
         for read in filter(missed_writes.is_answered_read, operations)
         for before in [writes[: bisect_left(acknowledged_s, read.invoked_s)]]
     ]

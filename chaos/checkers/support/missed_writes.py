@@ -28,7 +28,7 @@ class MissedWriteFinder(Protocol):
 
     keeps_one: ClassVar[bool]
 
-    def missed(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
+    def find_missed_writes(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
         """Which of the `expected` writes a successful read missed."""
         ...
 
@@ -79,7 +79,7 @@ class SiblingsFinder:
         )
         self._past: dict[int, frozenset[int]] = {}
 
-    def missed(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
+    def find_missed_writes(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
         covered = self._causality.possibly_covered(read.index)
         deleted = self._deleted[bisect_right(self._deletes_s, read.returned_s)]
         shown = [self._causality.writers_of(text) for text in read.shown or ()]
@@ -109,7 +109,7 @@ class LastWriteFinder:
         self._deletes = [op for op in operations if _is_deletion(op)]
         self._texts = {op.written for op in operations if op.action is Action.PUT}
 
-    def missed(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
+    def find_missed_writes(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
         texts = [text for text in read.shown or () if text in self._texts]
         if read.shown and not texts:
             return []  # an invented value has no time; `integrity` finds it

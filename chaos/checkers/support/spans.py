@@ -9,12 +9,12 @@ from chaos.checkers.recordings.windows import Window
 _Request = TypeVar("_Request", Operation, KeyList)
 
 
-def outer_span(fault: RecordedFault, end_s: float = float("inf")) -> Window:
+def possible_fault_span(fault: RecordedFault, end_s: float = float("inf")) -> Window:
     """While it may have been in force: from before it began until it was over, or `end_s`."""
     return Window(fault.began.from_s, end_s if fault.ended is None else fault.ended.until_s)
 
 
-def inner_span(fault: RecordedFault, end_s: float = float("inf")) -> Window:
+def certain_fault_span(fault: RecordedFault, end_s: float = float("inf")) -> Window:
     """While it was certainly in force."""
     return Window(fault.began.until_s, end_s if fault.ended is None else fault.ended.from_s)
 

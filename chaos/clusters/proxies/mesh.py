@@ -205,7 +205,7 @@ class Mesh:
             states[link] = proxies[spec.name].state
         return states
 
-    async def states(self) -> dict[Link, LinkState]:
+    async def read_link_states(self) -> dict[Link, LinkState]:
         """The state of each link, read from the server.
 
         Raises:
@@ -214,7 +214,7 @@ class Mesh:
         async with self._one_at_a_time:
             return await self._read()
 
-    async def link_bytes(self) -> dict[str, int]:
+    async def count_bytes_by_link(self) -> dict[str, int]:
         """For each link, the bytes of replies that reached its source since the start.
 
         A link on which this stands still carries no answers, however much is sent into it. Where

@@ -162,14 +162,14 @@ class Slowdown(NamedTuple):
         """Measure how long it takes until all bytes have come back."""
         clock_s = asyncio.get_running_loop().time
         connection = await echo.connect()
-        await echo.apply(_toxics(self.toxic))
+        await echo.set_link_fault(_toxics(self.toxic))
         began_s = clock_s()
         await connection.send(bytes(self.size_bytes))
         answer = await connection.receive(self.size_bytes, PROBES_S_MAX)
         took_ms = (clock_s() - began_s) * 1000
         if answer is not _OK:
             raise MeshError(f"a slowed exchange had the answer: {answer}")
-        await echo.apply(LinkEffect())
+        await echo.set_link_fault(LinkEffect())
         message = f"{self.description}: took {took_ms:.0f} ms, expected at least {self.least_ms} ms"
         return Probe(name=self.name, passed=took_ms >= self.least_ms, description=message)
 
@@ -326,7 +326,7 @@ class EchoServer:
         self._cleanup.callback(connection.close)
         return connection
 
-    async def apply(self, effect: LinkEffect) -> None:
+    async def set_link_fault(self, effect: LinkEffect) -> None:
         """Make this the link's only fault. Raises `MeshError` if it does not come about."""
         await self._mesh.apply("probe", effect)
 
@@ -338,7 +338,7 @@ async def observe_fault(echo: EchoServer, effect: LinkEffect, timeout_s: float) 
         if (answer := await connection.ask(_OPEN_S_MAX)) is not _OK:
             raise MeshError(f"a request through an open proxy had the answer: {answer}")
     before = echo.done
-    await echo.apply(effect)
+    await echo.set_link_fault(effect)
     # The listener also hears what comes of waiting: a fault may take its time.
     of_busy, of_idle, (connecting, fresh) = await asyncio.gather(
         busy.ask(timeout_s),
@@ -346,7 +346,7 @@ async def observe_fault(echo: EchoServer, effect: LinkEffect, timeout_s: float) 
         _try_new_connection(echo, timeout_s),
     )
     during = echo.done
-    await echo.apply(LinkEffect())
+    await echo.set_link_fault(LinkEffect())
     healed = await busy.ask(_OPEN_S_MAX)
     # The last is the one that has just been asked.
     later = echo.done - during - (healed is _OK)

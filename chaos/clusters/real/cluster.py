@@ -122,13 +122,17 @@ class RealCluster(Cluster):
         disks.restore_snapshot(self._node(node))
 
     async def _ask_peers_up(self, node: str) -> Collection[str]:
-        return await self._observer.up(node)
+        return await self._observer.read_members_up(node)
 
     async def _ask_hint_targets(self, node: str) -> Collection[str]:
-        return await self._observer.hints(node)
+        return await self._observer.count_hints(node)
 
     async def _why_replicas_differ(self) -> str:
-        return "" if await self._observer.all_equal(self.state().serving) else "replicas differ"
+        return (
+            ""
+            if await self._observer.are_replicas_equal(self.state().serving)
+            else "replicas differ"
+        )
 
 
 def why_not_real(fault: Fault, *, tracks_syncs: bool) -> str:

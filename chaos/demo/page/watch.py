@@ -136,7 +136,7 @@ class NodePoller:
                     self.table, self.place = table, place
             held = parse_report(await bucket.local(self.key.key), Held)
             copies: list[Held | HeldHint] = [held, *held.hints]
-            counts = await self._cluster.observer.hints(node)
+            counts = await self._cluster.observer.count_hints(node)
             report = NodeReport(
                 [_make_replica_view(copy) for copy in copies if copy.held], counts, gossip
             )

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator, Sequence
 
-from chaos.checkers.findings import Finding, Measurement, Table, observe
+from chaos.checkers.findings import Finding, Measurement, Table, make_observation
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Action, Trial
-from chaos.experiments.experiment import Experiment, all_trials
+from chaos.experiments.experiment import Experiment, conclude_from_all_trials
 from chaos.experiments.measurements.availability import latency_quantile_ms
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.report.times import percent_answered
@@ -17,7 +17,7 @@ from chaos.workloads.set_add import SetAdd
 MESH, DIRECT = "mesh", "direct"
 
 
-@all_trials
+@conclude_from_all_trials
 def measure_proxy_costs(trials: Sequence[Trial]) -> Iterator[Finding]:
     """What was answered, and how soon, with the proxies and without them."""
     answered = {trial.name: percent_answered(trial.operations) for trial in trials}
@@ -31,7 +31,7 @@ def measure_proxy_costs(trials: Sequence[Trial]) -> Iterator[Finding]:
         names = {"with_proxies_ms": MESH, "without_ms": DIRECT}
         return {column: latency_quantile_ms(timed[name], share) for column, name in names.items()}
 
-    yield observe(
+    yield make_observation(
         "In each trial, {answered_percent} or more of requests were answered. The median write took"
         " {with_proxies_ms} through the proxies and {without_ms} without them.",
         answered_percent=min(share or 0 for share in answered.values()),

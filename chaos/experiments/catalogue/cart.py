@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, RequestDiagram, measure, observe
+from chaos.checkers.findings import Finding, RequestDiagram, make_observation, measure
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
@@ -11,7 +11,7 @@ from chaos.checkers.recordings.windows import fault_window
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import group_by_key
 from chaos.experiments.catalogue.halves import plan_half_split
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.additions import describe_mode, final_values, measure_loss
 from chaos.experiments.measurements.availability import measure_availability
 from chaos.experiments.measurements.cart_returns import ReturnedItem, explain_returns
@@ -58,7 +58,7 @@ class CartTotals(NamedTuple):
 Found = Mapping[ConsistencyMode, CartTotals]
 
 
-@each_trial
+@conclude_each_trial
 def check_cart_items(trial: Trial) -> Iterator[Finding]:
     """Items that were lost, and items that came back."""
     found = {mode: _carts(trial, mode) for mode in trial.head.modes}
@@ -78,7 +78,7 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
         yield from measure(name, removed_items_that_came_back_percent=percent(of.back, of.removed))
         if mode != STRICT:
             counts = {"added": of.added, "lost": len(of.lost), "removed": of.removed}
-            yield observe(_OBSERVED, mode=name, back=of.back, **counts)
+            yield make_observation(_OBSERVED, mode=name, back=of.back, **counts)
     yield from (*measure_availability([trial]), *_lanes(trial, found))
 
 

@@ -5,12 +5,12 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, observe
+from chaos.checkers.findings import Finding, Measurement, make_observation
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.counters import counter_rise
 from chaos.clusters.local.waiting import wait_until
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements import tombstones
 from chaos.experiments.measurements.node_counters import is_gauge_zero
 from chaos.experiments.measurements.tombstones import BURIED, FORGOTTEN, FORGOTTEN_S_MAX, MISSING
@@ -32,7 +32,7 @@ SETTLING_S: Final = 2 * 1.1 * (3 * STRAGGLERS_S_MAX + 1.0)
 """Two waits, each a tenth longer than messages live (`dynamo/node/tombstones/collector.py`)."""
 
 
-@each_trial
+@conclude_each_trial
 def check_deleted_keys(trial: Trial) -> Iterator[Finding]:
     """What reads of deleted keys showed, and when the tombstones were collected."""
     after_s, expected = (
@@ -44,7 +44,7 @@ def check_deleted_keys(trial: Trial) -> Iterator[Finding]:
     yield Measurement("tombstones_collected", counter_rise(trial, COLLECTED), predicted=expected)
     yield Measurement("tombstones_kept_while_a_primary_was_dead", trial.head.figures.get(BURIED))
     took = "Tombstones were still left" if after_s is None else "The last tombstone was gone"
-    yield observe(
+    yield make_observation(
         "{deleted:key} were deleted while a node was dead or cut off. {shown_again} of {reads:later"
         " read} showed a value that had to be gone. " + took + " {after_s} after the healing.",
         deleted=len(tombstones.deleted_keys(trial)),
@@ -153,7 +153,7 @@ async def _count_buried(
     }
     there = [node for node in stage.plan.nodes if node != primary]
     primaries = {place: stage.placements[place].primaries for place in places}
-    states = await stage.observer.dump(there, sorted(places), primaries)
+    states = await stage.observer.dump_replicas(there, sorted(places), primaries)
     holders = Counter(
         (state.bucket, state.key) for state in states if any(v.deleted for v in state.values)
     )

@@ -3,12 +3,12 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Finding, observe
+from chaos.checkers.findings import Finding, make_observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.expiry import EARLY, LATE, TTL_S
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Outcome, Trial
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
@@ -20,7 +20,7 @@ OFF_S: Final = 3600.0
 ASKED: Final = Rule("the wrong clock was asked before and after an expiry")
 
 
-@each_trial
+@conclude_each_trial
 def check_wrong_clock_was_read(trial: Trial) -> Iterator[Finding]:
     """Without such reads, the rule on TTLs proves nothing about that clock."""
     notes = [op.note for op in trial.operations if op.outcome is Outcome.OK and op.node == WRONG]
@@ -29,7 +29,7 @@ def check_wrong_clock_was_read(trial: Trial) -> Iterator[Finding]:
         trial, numbers=counts, unknown="" if all(counts.values()) else "too few reads"
     )
     template = "{node} answered {reads_before:read} before an expiry, and {reads_afterwards} after."
-    yield observe(template, node=WRONG, **counts)
+    yield make_observation(template, node=WRONG, **counts)
 
 
 class Expiry(Experiment):

@@ -4,15 +4,15 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.findings import Finding, Measurement, make_observation, measure
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.counters import HINTS_STORED, counter_rise
-from chaos.checkers.support.spans import outer_span
+from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import all_up_since_s
 from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.measurements.partitions import OPINIONS
@@ -45,7 +45,7 @@ HINTS_MAX: Final = 3.0
 CALM: Final = Rule("a flapping link causes no storm of dials, suspicions or hints", "cut")
 
 
-@each_trial
+@conclude_each_trial
 def check_no_storm(trial: Trial) -> Iterator[Finding]:
     """Compare what the nodes did with what the cuts explain."""
     window = _flapping(trial)
@@ -74,7 +74,7 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
     )
     afterwards = percent_answered(Window(window.until_s, trial.head.duration_s).select(trial))
     yield Measurement("answered_once_all_nodes_saw_each_other_again_percent", afterwards, 100, 1)
-    yield observe(
+    yield make_observation(
         "Links {how} {cuts:time} in {lasted_s}: {answered_percent} of requests were answered, with"
         " {dials:dial}, {changes:change} between up and down, and {hints:hint}.",
         how=PAST[CutKind(trial.head.cut)],
@@ -86,7 +86,10 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
 
 def _flapping(trial: Trial) -> Window:
     """From the first cut until all nodes saw each other again after the last."""
-    from_s, healed_s = trial.head.faults[0].began.from_s, outer_span(trial.head.faults[-1]).until_s
+    from_s, healed_s = (
+        trial.head.faults[0].began.from_s,
+        possible_fault_span(trial.head.faults[-1]).until_s,
+    )
     return Window(from_s, all_up_since_s(trial, healed_s + _DIALLED_S) or healed_s)
 
 

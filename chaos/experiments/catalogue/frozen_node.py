@@ -5,19 +5,19 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.findings import Finding, Measurement, make_observation, measure
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, ConsistencyMode
 from chaos.checkers.recordings.recording import Outcome, Placement, RecordedFault, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.objects import placements_by_key
-from chaos.checkers.support.spans import inner_span
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.checkers.support.spans import certain_fault_span
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements import availability
 from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
-from chaos.faults.schedule import after_detection
+from chaos.faults.schedule import schedule_after_detection
 from chaos.report.times import percent_answered
 from chaos.report.words import percent
 from chaos.workloads.registers import Registers
@@ -40,42 +40,42 @@ TAKEN_IN_S_MAX: Final = 10.0
 TAKEN_IN: Final = Rule("a node that resumes is seen as up again")
 
 
-@each_trial
+@conclude_each_trial
 def measure_first_second(trial: Trial) -> Iterator[Finding]:
     """Before the node is suspected, only requests that do not need it are answered."""
     [pause] = trial.head.faults
     first = Window(pause.began.until_s, pause.began.until_s + FORGIVEN_S)
     reads, writes = (_waiting(trial, pause, first, action) for action in availability.ACTIONS)
     yield from (reads, writes)
-    yield observe(
+    yield make_observation(
         "In the first second of the pause the others answered {answered_percent:of}.",
         answered_percent={"reads": reads.measured, "writes": writes.measured},
     )
 
 
-@each_trial
+@conclude_each_trial
 def measure_late_writes(trial: Trial) -> Iterator[Finding]:
     """Writes that got no answer during the pause, and appeared only after it."""
     [pause] = trial.head.faults
-    paused = Window(pause.began.from_s, inner_span(pause).until_s)
+    paused = Window(pause.began.from_s, certain_fault_span(pause).until_s)
     unheard = [op for op in paused.select(trial) if op.is_write and op.outcome is Outcome.INFO]
     seen = {value.text for state in trial.final for value in state.values}
     seen |= {text for op in trial.operations for text in op.shown or ()}
     seen -= {t for op in trial.operations if op.returned_s < paused.until_s for t in op.shown or ()}
     late = sum(write.written in seen for write in unheard)
     yield from measure(writes_without_an_answer=len(unheard), writes_seen_only_afterwards=late)
-    yield observe(
+    yield make_observation(
         "{writes_without_an_answer:write} got no answer while {node} was paused;"
         " {writes_seen_only_afterwards} of them were first seen after it resumed.",
         node=pause.targets[0],
     )
 
 
-@each_trial
+@conclude_each_trial
 def check_seen_up_again(trial: Trial) -> Iterator[Finding]:
     """All nodes see each other as up soon after the pause."""
     [pause] = trial.head.faults
-    resumed_s = inner_span(pause).until_s
+    resumed_s = certain_fault_span(pause).until_s
     up_s = availability.all_up_since_s(trial, resumed_s)
     after_s = None if up_s is None else up_s - resumed_s
     numbers = {"all_up_after_s": after_s, "limit_s": TAKEN_IN_S_MAX}
@@ -160,6 +160,6 @@ class FrozenNode(Experiment):
                     *load_per_mode(MODES[:1], SetAdd, 10, keys=5),
                 ),
                 after_s=3,
-                faults=(after_detection(Fault.of("pause", frozen), 4.5),),
+                faults=(schedule_after_detection(Fault.of("pause", frozen), 4.5),),
             ),
         )

@@ -7,7 +7,7 @@ from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT, Consiste
 from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
-from chaos.faults.schedule import after_detection
+from chaos.faults.schedule import schedule_after_detection
 
 SIDES = {"A": NODES[:2], "B": NODES[2:]}
 
@@ -27,5 +27,8 @@ def split_in_halves(cut: str) -> Fault:
 
 def plan_half_split(cut: str, load: Sequence[LoadSpec], lasts_s: float, **more: Any) -> TrialPlan:  # noqa: ANN401
     """A trial that splits n1 n2 from n3 n4 n5. `more` are further fields of the plan."""
-    title, faults = f"links {PAST[CutKind(cut)]}", [after_detection(split_in_halves(cut), lasts_s)]
+    title, faults = (
+        f"links {PAST[CutKind(cut)]}",
+        [schedule_after_detection(split_in_halves(cut), lasts_s)],
+    )
     return TrialPlan(name=cut, title=title, sides=SIDES, load=load, faults=faults, **more)

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.findings import Finding, Measurement, make_observation, measure
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Trial
@@ -11,7 +11,7 @@ from chaos.checkers.recordings.windows import TAIL_S, Window, fault_free_window
 from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_rise, hints_held
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import (
     blame_unanswered,
     latency_quantile_ms,
@@ -47,7 +47,7 @@ SERVED: Final = Rule("clients are served while the cluster recovers", "request",
 DRAINED: Final = Rule("hints are delivered under load", "hint", needs_cases=True)
 
 
-@each_trial
+@conclude_each_trial
 def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
     """What clients saw in the first seconds after the split, compared with the time before."""
     healed_s = trial.head.mark_s("healed") or 0.0
@@ -59,7 +59,7 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
     yield SERVED.judge(trial, len(storm), numbers, breaches=blame_unanswered(storm, ANSWERED_MIN))
     yield from measure(p99_before_the_split_ms=before_ms, p99_after_the_split_ms=after_ms)
     yield from (Measurement("ratio_of_the_p99s", times), *measure_availability([trial]))
-    yield observe(
+    yield make_observation(
         "{answered_percent} of {requests:request} after the healing were answered. Their p99 was"
         " {p99_after_the_split_ms}, and {p99_before_the_split_ms} before the split.",
         requests=len(storm),
@@ -67,7 +67,7 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
     )
 
 
-@each_trial
+@conclude_each_trial
 def check_hints_drain(trial: Trial) -> Iterator[Finding]:
     """How fast hints and anti-entropy repaired the replicas while clients went on."""
     healed_s, end_s = trial.head.mark_s("healed") or 0.0, load_end_s(trial)
@@ -89,7 +89,7 @@ def check_hints_drain(trial: Trial) -> Iterator[Finding]:
     )
     yield from measure(hints_held_at_the_healing=held, until_they_were_delivered_s=after_s)
     yield Measurement("most_keys_repaired_in_a_second", most)
-    yield observe(
+    yield make_observation(
         "Of {hints_held_at_the_healing:hint}, {left} were left {after_s} after the healing; up to"
         " {most_keys_repaired_in_a_second:key} a second were repaired.",
         **numbers,

@@ -5,16 +5,16 @@ from contextlib import AsyncExitStack
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.findings import Finding, Measurement, make_observation, measure
 from chaos.checkers.outcomes import Rule
-from chaos.checkers.predictions.availability import reach_without_nodes
+from chaos.checkers.predictions.availability import reachability_without_nodes
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import RecordedFault, Trial
 from chaos.checkers.support import counters
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import Place, placements_by_key
 from chaos.clusters.local.waiting import wait_until
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import check_all_sides_asked, measure_availability
 from chaos.experiments.measurements.node_counters import is_gauge_zero, read_gauge
 from chaos.experiments.trial.context import Traffic, TrialContext
@@ -36,7 +36,7 @@ ALONE: Final = Rule("only hints repaired replicas")
 AT_ONCE: Final = Rule("a node delivers its hints while another holder is down")
 
 
-@each_trial
+@conclude_each_trial
 def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     """What became of the hints for the dead primary, and of those on the node that crashed."""
     hang, primary, crash = trial.head.faults
@@ -46,7 +46,7 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     kept, delivered = _kept_by(trial, crash)
     expected, hints = len(_to_be_hinted(trial, hang)), trial.head.hints
     left, after_s = trial.head.figures.get(LEFT), trial.head.converged_after_s
-    rows = measure_availability([trial], reach_without_nodes([dead]))
+    rows = measure_availability([trial], reachability_without_nodes([dead]))
     yield from (*rows, check_all_sides_asked(trial, rows))
     helped = {
         "by_anti_entropy": counters.counter_rise(trial, counters.KEYS_REPAIRED),
@@ -64,7 +64,7 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
         hints_on_the_killed_holder=kept,
         until_replicas_converged_s=after_s,
     )
-    yield observe(
+    yield make_observation(
         "{availability} {hints_held_when_the_load_ended:hint} were held for {dead} when the load"
         " ended; {hints_delivered} were delivered in the whole trial. {holder} held"
         " {hints_on_the_killed_holder} when it was killed, and delivered {survived}.",
@@ -73,7 +73,7 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
         survived=delivered,
     )
     took = "did not converge" if after_s is None else "converged in {until_replicas_converged_s}"
-    yield observe(f"The replicas {took}.")
+    yield make_observation(f"The replicas {took}.")
 
 
 class HintedHandoff(Experiment):

@@ -10,7 +10,7 @@ from chaos.experiments.measurements.partitions import measure_detection, measure
 from chaos.experiments.trial.plan import NODES, TrialPlan, clients_for_sides, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
-from chaos.faults.schedule import after_detection
+from chaos.faults.schedule import schedule_after_detection
 from chaos.workloads.registers import Registers
 
 ALONE = "n1"
@@ -55,7 +55,7 @@ class IsolateOne(Experiment):
                 sides=SIDES,
                 clients=CLIENTS,
                 load=load_per_mode(MODES, Registers, 45, keys=40),
-                faults=(after_detection(Fault.of("split", *SIDES.values(), how=cut), 7),),
+                faults=(schedule_after_detection(Fault.of("split", *SIDES.values(), how=cut), 7),),
             )
             for cut in cuts
         )

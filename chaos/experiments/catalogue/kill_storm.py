@@ -7,14 +7,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.findings import Finding, Measurement, make_observation, measure
 from chaos.checkers.outcomes import Breach, Rule
-from chaos.checkers.predictions.availability import reach_without_nodes
+from chaos.checkers.predictions.availability import reachability_without_nodes
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
 from chaos.checkers.support.missed_writes import acknowledged_writes
-from chaos.checkers.support.spans import inner_span, outer_span
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.checkers.support.spans import certain_fault_span, possible_fault_span
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import check_all_sides_asked, measure_availability
 from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
@@ -35,7 +35,7 @@ RECOVERS_S_MAX: Final = 20.0
 RECOVERS: Final = Rule("every node that was killed serves again", "kill")
 
 
-@each_trial
+@conclude_each_trial
 def check_restarts(trial: Trial) -> Iterator[Finding]:
     """How soon each node served again, and what the others answered meanwhile."""
     kills, acked = trial.head.faults, len(acknowledged_writes(trial.operations))
@@ -54,7 +54,7 @@ def check_restarts(trial: Trial) -> Iterator[Finding]:
     yield RECOVERS.judge(trial, len(kills), numbers, breaches=late)
     yield Measurement("acknowledged_writes", acked)
     yield from measure(median_start_s=median(back_s), slowest_start_s=max(back_s))
-    yield observe(
+    yield make_observation(
         "{kills:kill} under load, and {acknowledged_writes:acknowledged write}. A restart took"
         " {median_start_s} (median), and {slowest_start_s} at most. With one node dead, the others"
         " answered {answered_percent} of their requests. The chart of answered requests is of the"
@@ -64,18 +64,18 @@ def check_restarts(trial: Trial) -> Iterator[Finding]:
     )
 
 
-@each_trial
+@conclude_each_trial
 def measure_with_two_dead(trial: Trial) -> Iterator[Finding]:
     """What the other three answered until the first was started again, beside the prediction."""
     pair = trial.head.faults[len(NODES) : len(NODES) + 2]
     dead = {node for kill in pair for node in kill.targets}
-    first = min(pair, key=lambda kill: inner_span(kill).until_s)
+    first = min(pair, key=lambda kill: certain_fault_span(kill).until_s)
     theirs = replace(
         trial,
         head=replace(trial.head, faults=(first,), sides={"all": NODES}),
         operations=tuple(op for op in trial.operations if op.node not in dead),
     )
-    rows = measure_availability([theirs], reach_without_nodes(dead))
+    rows = measure_availability([theirs], reachability_without_nodes(dead))
     yield from (*rows, check_all_sides_asked(trial, rows))
 
 
@@ -86,10 +86,10 @@ def _back_after_s(kill: RecordedFault) -> float:
 
 def _of_the_living(trial: Trial, kill: RecordedFault) -> list[Operation]:
     """The requests that were sent to living nodes while this one was dead."""
-    dead = [(fault.targets, outer_span(fault)) for fault in trial.head.faults]
+    dead = [(fault.targets, possible_fault_span(fault)) for fault in trial.head.faults]
     return [
         op
-        for op in outer_span(kill).select(trial)
+        for op in possible_fault_span(kill).select(trial)
         if not any(op.node in nodes and a <= op.intended_s < b for nodes, (a, b) in dead)
     ]
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import FaultCost, Findings, collect_findings, observe
+from chaos.checkers.findings import FaultCost, Findings, collect_findings, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import (
@@ -192,7 +192,7 @@ class LeaderComparison(Experiment):
         )
 
     def conclude(self, recording: Recording) -> Findings:
-        return collect_findings([observe("{costs}"), *map(measure_cost, recording.trials)])
+        return collect_findings([make_observation("{costs}"), *map(measure_cost, recording.trials)])
 
 
 def _clients(nodes: tuple[str, ...]) -> list[ClientPlan]:

@@ -7,13 +7,13 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, observe
+from chaos.checkers.findings import Finding, Measurement, make_observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.commands import COMMANDS
 from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.checkers.recordings.windows import fault_window, requests_in
 from chaos.checkers.rules import commands
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
@@ -37,7 +37,7 @@ SERVED: Final = Rule(
 NO_ORDER: Final = Rule("the same search finds no order for the merging database", "key")
 
 
-@each_trial
+@conclude_each_trial
 def compare_databases(trial: Trial) -> Iterator[Finding]:
     """A database that refuses everything is linearizable, and a search must be able to fail."""
     sent = requests_in(trial, fault_window(trial))
@@ -55,7 +55,7 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
     yield NO_ORDER.judge(trial, len(results), numbers, unknown=unknown, remark="".join(wrong[:1]))
     answered = {"linearizable": percent_answered(strict), "merging": percent_answered(loose)}
     yield from (Measurement("answered_percent", n, group=name) for name, n in answered.items())
-    yield observe(
+    yield make_observation(
         "Commands answered during the faults: {answered_percent:in the database that is}. In the"
         " merging one, {without_an_order} of {keys:key} have no order.",
         answered_percent=answered,

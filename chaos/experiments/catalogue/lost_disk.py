@@ -11,10 +11,10 @@ from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support import counters
 from chaos.checkers.support.objects import final_state_of, placements_by_key, states_by_key
-from chaos.checkers.support.spans import inner_span
+from chaos.checkers.support.spans import certain_fault_span
 from chaos.clusters.local.waiting import wait_until
 from chaos.errors import ClusterError
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, clients_for_sides
 from chaos.faults.fault import Fault
@@ -50,11 +50,11 @@ LITTLE: Final = Rule("bytes are sent in proportion to what differs")
 _SENT: Final = ("peer_bytes_out_total",)
 
 
-@each_trial
+@conclude_each_trial
 def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     """Compare the keys and bytes that anti-entropy sent with what the node lacked."""
     kill = next(fault for fault in trial.head.faults if fault.kind == "kill")
-    [node], back_s = kill.targets, inner_span(kill, kill.began.until_s).until_s
+    [node], back_s = kill.targets, certain_fault_span(kill, kill.began.until_s).until_s
     held = {place for place, where in placements_by_key(trial).items() if node in where.primaries}
     later = Window(kill.began.from_s, trial.head.duration_s).select(trial)
     missed = {op.place for op in later if op.is_write and op.outcome is not Outcome.FAIL}
@@ -146,9 +146,11 @@ class LostDisk(Experiment):
         await stage.prepare(archive)
         nodes = stage.plan.nodes
         # One with the last partition, which a loop that ends too early leaves out.
-        last = (await stage.observer.replicas(asked))[-1]
+        last = (await stage.observer.read_replica_nodes(asked))[-1]
         node = stage.rng.choice([one for one in last if one != asked])
-        if not await wait_until(lambda: stage.observer.all_equal(nodes), within_s=EQUAL_S_MAX):
+        if not await wait_until(
+            lambda: stage.observer.are_replicas_equal(nodes), within_s=EQUAL_S_MAX
+        ):
             raise ClusterError(f"replicas differ {EQUAL_S_MAX:g} s after they were written")
         stage.mark("warm")
         await stage.run_for(IDLE_S, "the cluster is idle")

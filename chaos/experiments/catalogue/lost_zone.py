@@ -9,7 +9,7 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import check_all_answered, measure_phases
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
-from chaos.faults.schedule import after_detection
+from chaos.faults.schedule import schedule_after_detection
 from chaos.workloads.registers import Registers
 
 ZONES = {"a": ("n1", "n2"), "b": ("n3", "n4"), "c": ("n5", "n6")}
@@ -38,6 +38,6 @@ class LostZone(Experiment):
             own={node: {"zone": zone} for zone, nodes in ZONES.items() for node in nodes},
             sides={zone: nodes for zone, nodes in ZONES.items() if zone != dead},
             load=load_per_mode(MODES, Registers, 30, keys=40),
-            faults=(after_detection(Fault.of("kill", ZONES[dead]), 3),),
+            faults=(schedule_after_detection(Fault.of("kill", ZONES[dead]), 3),),
         )
         return (plan,)

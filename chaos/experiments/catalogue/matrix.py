@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import CapDot, Findings, Interval, observe
+from chaos.checkers.findings import CapDot, Findings, Interval, make_observation
 from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.modes import CONSISTENT, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, Trial
@@ -28,7 +28,7 @@ from chaos.experiments.measurements.availability import check_predicted_availabi
 from chaos.experiments.trial.plan import NODES, ClientPlan, LoadSpec, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind, preferred_cut
-from chaos.faults.schedule import after_detection
+from chaos.faults.schedule import schedule_after_detection
 from chaos.report.cap_table import QUIET as NO_FAULT
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
@@ -154,7 +154,9 @@ def measure_costs(trials: Sequence[Trial], fault: str) -> Iterator[CapDot]:
                 keys=len({key for key, _ in asked}),
                 additions=len(added),
                 unavailable_interval=refusals.interval if asked else None,
-                stale_interval=_interval(staleness, is_promised=mode.overlaps) if asked else None,
+                stale_interval=_interval(staleness, is_promised=mode.has_overlapping_quorums)
+                if asked
+                else None,
                 lost_interval=_interval(losses, is_promised=mode.conflicts is not Conflicts.LWW),
             )
 
@@ -260,7 +262,7 @@ class Matrix(Experiment):
         answered = check_predicted_availability(
             [select_workloads(trial, REGISTERS) for trial in trials]
         )
-        return replace(answered, observations=(observe("{cap}"),), cap=dots)
+        return replace(answered, observations=(make_observation("{cap}"),), cap=dots)
 
 
 def _plan(name: str, hardship: FaultScenario, kind: CutKind, load: Sequence[LoadSpec]) -> TrialPlan:
@@ -279,6 +281,6 @@ def _plan(name: str, hardship: FaultScenario, kind: CutKind, load: Sequence[Load
         node=_SLOW_HEARTBEATS,
         load=load,
         calm_s=_FAULT_FREE_S if fault else _FAULT_S,
-        faults=() if fault is None else (after_detection(fault, _FAULT_S),),
+        faults=() if fault is None else (schedule_after_detection(fault, _FAULT_S),),
         light_sampling=True,
     )

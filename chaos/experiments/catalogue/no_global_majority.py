@@ -10,13 +10,13 @@ from chaos.checkers.predictions.availability import WRITE
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.experiments.catalogue.halves import MODES
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements import partitions
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.trial.plan import NODES, TrialPlan, clients_for_sides, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred_cut
-from chaos.faults.schedule import after_detection
+from chaos.faults.schedule import schedule_after_detection
 from chaos.workloads.registers import Registers
 
 RING, BRIDGE = "ring", "bridge"
@@ -45,7 +45,7 @@ now and then, which is two changes."""
 STEADY: Final = Rule("failure detection is steady while the split is")
 
 
-@each_trial
+@conclude_each_trial
 def check_steady_detection(trial: Trial) -> Iterator[Finding]:
     """A node does not change its mind because its neighbours reach other nodes."""
     changes = partitions.status_changes_per_minute(trial)
@@ -91,7 +91,7 @@ class NoGlobalMajority(Experiment):
                 sides=SIDES[shape],
                 clients=CLIENTS[shape],
                 load=load_per_mode(MODES, Registers, 45, keys=40),
-                faults=(after_detection(replace(fault, how=preferred_cut(cuts)), 8),),
+                faults=(schedule_after_detection(replace(fault, how=preferred_cut(cuts)), 8),),
             )
             for shape, (fault, text) in SHAPES.items()
         )

@@ -9,12 +9,12 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import fault_window, requests_in
-from chaos.experiments.experiment import Experiment, all_trials
+from chaos.experiments.experiment import Experiment, conclude_from_all_trials
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.partitions import measure_detection
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
-from chaos.faults.schedule import after_detection
+from chaos.faults.schedule import schedule_after_detection
 from chaos.report.words import percent
 from chaos.workloads.registers import Registers
 
@@ -71,7 +71,7 @@ def _writes(trial: Trial, *, asked: Collection[str] = NODES) -> list[Operation]:
     ]
 
 
-@all_trials
+@conclude_from_all_trials
 def measure_unknown_writes(trials: Sequence[Trial]) -> Iterator[Finding]:
     """If only replies are lost, every write with an unknown outcome was stored."""
     fates = {trial.name: count_outcomes(trial, _writes(trial)) for trial in trials}
@@ -148,7 +148,9 @@ class OneWay(Experiment):
                 sides=SIDES,
                 load=load_per_mode(MODES, Registers, 50, keys=60, read_fraction=0.3),
                 faults=(
-                    after_detection(Fault.of("cut", *SIDES.values(), one_way=True, only=only)),
+                    schedule_after_detection(
+                        Fault.of("cut", *SIDES.values(), one_way=True, only=only)
+                    ),
                 ),
             )
             for name, (only, text) in LOST.items()

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, measure, observe
+from chaos.checkers.findings import Finding, Measurement, make_observation, measure
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
@@ -13,7 +13,7 @@ from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, coun
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import placements_by_key
 from chaos.clusters.local.waiting import wait_until
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.partitions import measure_stale_reads
 from chaos.experiments.trial.context import Traffic, TrialContext
@@ -44,7 +44,7 @@ RELAYED: Final = Rule(
 EQUAL: Final = "equal while the cut lasted, after, s: "
 
 
-@each_trial
+@conclude_each_trial
 def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
     """How soon replicas were equal with the link still cut, and what repaired them."""
     window = detected_window(trial) or Window(0, 0)
@@ -61,7 +61,7 @@ def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
     yield from (Measurement("equal_after_the_last_request_s", s, group=m) for m, s in equal.items())
     yield from measure(hints_delivered_meanwhile=hinted, keys_repaired_meanwhile=mended)
     when = "{equal_s} after the last request" if len(took) == len(MODES) else "not in time"
-    yield observe(
+    yield make_observation(
         "With the link still cut, all replicas were equal " + when + ". Other nodes had delivered"
         " {hints_delivered_meanwhile:hint}, and anti-entropy had repaired"
         " {keys_repaired_meanwhile:key}.",
@@ -129,7 +129,7 @@ async def _relayed(stage: TrialContext, workloads: Sequence[Workload]) -> None:
             primaries = {
                 place: stage.placements[place].primaries for place in workload.object_keys()
             }
-            if await stage.observer.divergent(primaries, primaries) == 0:
+            if await stage.observer.count_divergent_objects(primaries, primaries) == 0:
                 stage.figures[f"{EQUAL}{workload.mode.name}"] = stage.clock_s() - begun_s
                 left.remove(workload)
         return not left

@@ -146,7 +146,9 @@ class StalenessPrediction(Experiment):
             for mode in RATES_HZ
         ]
         outcome, table = _as_predicted(trial, points, delays), _of_links(trial, delays)
-        return findings.collect_findings([findings.observe("{staleness}"), outcome, *curves, table])
+        return findings.collect_findings(
+            [findings.make_observation("{staleness}"), outcome, *curves, table]
+        )
 
 
 def _delays(links: Sequence[Link]) -> list[Fault]:
@@ -169,7 +171,12 @@ def _points(trial: Trial, delayed: Iterable[Operation], delays: MeasuredDelays) 
             by_point[look.mode, look.note].append(read_check)
     expected = _Expected(trial, delays)
     return [
-        _point(mode, lag_s, seen, [expected.chance(looks[s.operation], s, mode) for s in seen])
+        _point(
+            mode,
+            lag_s,
+            seen,
+            [expected.chance(looks[s.operation], s, mode) for s in seen],
+        )
         for mode in RATES_HZ
         for lag_s in READERS.values()
         if (seen := by_point[mode.name, format_lag_note(lag_s)])
@@ -207,7 +214,7 @@ class _Expected:
         written_at = self._nodes[read_check.newest_write]
         primaries = self._placements[look.place].primaries
         curve = self._visibility(written_at, look.node, primaries, mode)
-        return curve.chance(read_check.since_newest_s)
+        return curve.consistent_read_chance(read_check.since_newest_s)
 
     def _computed(
         self, written_at: str, read_at: str, primaries: tuple[str, ...], mode: ConsistencyMode

@@ -6,7 +6,13 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Finding, Measurement, Observation, RequestDiagram, observe
+from chaos.checkers.findings import (
+    Finding,
+    Measurement,
+    Observation,
+    RequestDiagram,
+    make_observation,
+)
 from chaos.checkers.linearizability import history_check
 from chaos.checkers.linearizability.history_check import NotLinearizable, Result, SearchGivenUp
 from chaos.checkers.outcomes import Rule, RuleOutcome
@@ -15,7 +21,7 @@ from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import fault_window, requests_in
 from chaos.checkers.rules.staleness import check_reads
 from chaos.checkers.support.objects import placements_by_key
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
@@ -73,7 +79,7 @@ class RacedKeys(NamedTuple):
         return len(proof.operations), len(readers) == 1, -apart_s
 
 
-@each_trial
+@conclude_each_trial
 def check_raced_keys(trial: Trial) -> Iterator[Finding]:
     """For each mode, the stale reads and the keys that are not linearizable."""
     tried = {mode: _tried(trial, mode) for mode in trial.head.modes}
@@ -81,7 +87,9 @@ def check_raced_keys(trial: Trial) -> Iterator[Finding]:
     unknown = sum(isinstance(result, SearchGivenUp) for result in results)
     yield _found(trial, tried[QUORUM])
     yield DECIDED.judge(trial, len(results), unknown=f"{unknown} were given up" if unknown else "")
-    yield observe("These figures count only the keys that were raced for during the delay.")
+    yield make_observation(
+        "These figures count only the keys that were raced for during the delay."
+    )
     for mode, of in tried.items():
         none, share = (
             0.0 if mode == ALL else None,

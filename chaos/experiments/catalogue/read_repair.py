@@ -4,12 +4,12 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, measure, observe
+from chaos.checkers.findings import Finding, make_observation, measure
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.clusters.local.waiting import wait_until
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.experiments.trial.run_plan import run_plan
@@ -29,13 +29,13 @@ REPAIRED: Final = Rule(
 )
 
 
-@each_trial
+@conclude_each_trial
 def check_read_repair(trial: Trial) -> Iterator[Finding]:
     """Compare the keys that differed before the reads with those that differ after them."""
     before, after = (int(trial.head.figures.get(name, 0)) for name in (BEHIND, LEFT))
     yield REPAIRED.judge(trial, before, {"after_the_reads": after}, holds=not after)
     yield from measure(keys_that_differed=before, keys_left_after_the_reads=after)
-    yield observe(
+    yield make_observation(
         "{keys_that_differed} of {keys} keys differed when the node was back;"
         " {keys_left_after_the_reads} after one read each.",
         keys=KEYS,

@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Findings, collect_findings, observe
+from chaos.checkers.findings import Findings, collect_findings, make_observation
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, StoreKind, Trial
@@ -118,7 +118,7 @@ class TwoRegions(Experiment):
             " not crossed, the oldest {oldest_s} old; us had reported a lag of {reported_lag_s}."
         )
         counts = {"failed": len(cut.breaches), "sent": cut.checked, "lost": lost.checked}
-        return collect_findings([observe(template, **counts, **lost.numbers)])
+        return collect_findings([make_observation(template, **counts, **lost.numbers)])
 
 
 async def _lose_us(stage: TrialContext) -> None:

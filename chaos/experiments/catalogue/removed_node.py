@@ -69,7 +69,9 @@ class RemovedNode(Experiment):
 
     async def run_trial(self, stage: TrialContext) -> None:
         away, gone = stage.rng.sample(NODES, 2)
-        traffics = [Traffic(workload=flow.make(), rate_hz=flow.rate_hz) for flow in stage.plan.load]
+        traffics = [
+            Traffic(workload=flow.make_workload(), rate_hz=flow.rate_hz) for flow in stage.plan.load
+        ]
         async with stage.run_load(*traffics):
             await stage.run_for(stage.plan.calm_s, "all is well")
             # Otherwise a request might tell it of the removal before it has gossiped.
@@ -92,7 +94,7 @@ async def _watch(stage: TrialContext, gone: str) -> None:
     while stage.clock_s() < until_s:
         for node in stage.serving:
             try:
-                members = await stage.observer.members(node)
+                members = await stage.observer.read_members(node)
             except DynamoError:
                 continue  # a busy machine, or a crash that another rule reports
             if gone not in members:

@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, RequestDiagram, Table, observe
+from chaos.checkers.findings import Finding, RequestDiagram, Table, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY_ONE, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import fault_free_window, fault_window, requests_in
 from chaos.experiments.catalogue.halves import SIDES, plan_half_split
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements import additions
 from chaos.experiments.trial.plan import ClientPlan, LoadSpec, TrialPlan
 from chaos.faults.links import preferred_cut
@@ -48,7 +48,7 @@ class SetVariant(NamedTuple):
     @property
     def place(self) -> tuple[str, str]:
         """Bucket and key of its set."""
-        [(_, *place)] = self.load_spec.make().object_keys()
+        [(_, *place)] = self.load_spec.make_workload().object_keys()
         return place[0], place[1]
 
     def operations(self, trial: Trial) -> list[Operation]:
@@ -82,7 +82,7 @@ VARIANTS: Final = (
 Found = Mapping[SetVariant, SetOutcome]
 
 
-@each_trial
+@conclude_each_trial
 def measure_lost_additions(trial: Trial) -> Iterator[Finding]:
     """The additions that each variant lost, and why."""
     found = {each: each.outcome(trial) for each in VARIANTS}
@@ -92,7 +92,7 @@ def measure_lost_additions(trial: Trial) -> Iterator[Finding]:
         yield additions.measure_loss(
             "additions_lost_percent", each.name, each.mode, of.lost_percent
         )
-    yield observe(
+    yield make_observation(
         "Of {added:addition} acknowledged with siblings {lost} were lost. With last write wins, the"
         " losses were {lost_percent:with}.",
         added=kept.checked,
@@ -175,7 +175,7 @@ def _table(trial: Trial, found: Found) -> Table:
                 "tried": len(reads),
                 "acknowledged": len(of.acknowledged),
                 "lost": len(of.lost),
-                "found": len(of.unacknowledged),
+                "found": len(of.present_unacknowledged),
                 "siblings_at_most": max((len(read.shown or ()) for read in reads), default=0),
             }
             for variant, of in found.items()

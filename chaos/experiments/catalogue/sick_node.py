@@ -9,8 +9,8 @@ from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window
-from chaos.checkers.support.spans import inner_span
-from chaos.experiments.experiment import Experiment, all_trials
+from chaos.checkers.support.spans import certain_fault_span
+from chaos.experiments.experiment import Experiment, conclude_from_all_trials
 from chaos.experiments.measurements.availability import latency_quantile_ms
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
@@ -38,7 +38,7 @@ ANSWERED: Final = "requests are answered beside a sick node"
 LATENCY_RULE: Final = "requests are about as quick as beside a dead node"
 
 
-@all_trials
+@conclude_from_all_trials
 def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
     """Compare the trial with a slow node to the trial with a dead node, for HTTP and for Redis."""
     for protocol, mode in (("HTTP", SLOPPY), ("Redis", REDIS)) if len(trials) > 1 else ():
@@ -63,7 +63,7 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
 
 
 def _requests(trial: Trial, mode: ConsistencyMode) -> list[Operation]:
-    from_s, until_s = inner_span(trial.head.faults[0])
+    from_s, until_s = certain_fault_span(trial.head.faults[0])
     window = Window(from_s + NOTICED_S, until_s - TAIL_S)
     return [op for op in window.select(trial) if op.mode == mode.name]
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Table, observe
+from chaos.checkers.findings import Finding, Measurement, Table, make_observation
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions.availability import READ, WRITE
 from chaos.checkers.predictions.delays import median_delay_ms
@@ -13,8 +13,8 @@ from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_free_window
 from chaos.checkers.support.counters import HINTS_STORED, counter_rise
 from chaos.checkers.support.objects import placements_by_key
-from chaos.checkers.support.spans import inner_span
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.checkers.support.spans import certain_fault_span
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import (
     ACTIONS,
     find_suspicions,
@@ -64,7 +64,7 @@ class _Sorted:
         [fault] = trial.head.faults
         self.trial = trial
         self.slow = min(set.intersection(*(set(link.split(">")) for link in fault.targets)))
-        from_s, until_s = inner_span(fault, trial.head.duration_s)
+        from_s, until_s = certain_fault_span(fault, trial.head.duration_s)
         self.window = Window(from_s, until_s - TAIL_S)
 
     def select(
@@ -92,7 +92,7 @@ class _Sorted:
         return _PRIMARY if self.slow in primaries else _NO_PRIMARY
 
 
-@each_trial
+@conclude_each_trial
 def measure_added_latency(trial: Trial) -> Iterator[Finding]:
     """How much the slow node adds to requests for one, two and three replicas."""
     found = _Sorted(trial)
@@ -107,7 +107,7 @@ def measure_added_latency(trial: Trial) -> Iterator[Finding]:
         predicted, tolerance = (predicted_ms, TOLERANCE_MS) if mode == ALL else (None, None)
         yield Measurement(name, ms, predicted, tolerance, group=mode.name)
     yield Measurement("hints_stored_while_it_was_slow", counter_rise(trial, HINTS_STORED, *window))
-    yield observe(
+    yield make_observation(
         "With {node} among the primaries, the median write changed by {write_ms:with}, the median"
         " read by {read_ms:with}. The prediction for three is {predicted_ms}.",
         node=found.slow,

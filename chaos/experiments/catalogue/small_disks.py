@@ -5,16 +5,16 @@ from collections.abc import Iterator, Sequence
 from itertools import count
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, observe
+from chaos.checkers.findings import Finding, Measurement, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import StoreKind, Trial
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.checkers.rules import convergence, health, lost_writes, resurrection
 from chaos.checkers.rules.fault_effects import check_lab
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.regions import REGION_NODES, SIDES
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.experiments.trial.run_plan import make_traffics
@@ -49,7 +49,7 @@ TAKEN: Final = Rule("no write is refused for space", "large write")
 RECOVERS: Final = Rule("the space is free again without an operator")
 
 
-@each_trial
+@conclude_each_trial
 def check_free_space(trial: Trial) -> Iterator[Finding]:
     """What the writers have counted."""
     figures = trial.head.figures
@@ -60,11 +60,11 @@ def check_free_space(trial: Trial) -> Iterator[Finding]:
     names |= {EVICTED: "keys_evicted", RECOVERED_S: "from_the_heal_until_the_space_was_free_s"}
     yield from (Measurement(name, figures[key]) for key, name in names.items() if key in figures)
     template = "When {title}, {refused} of {writes} large writes were refused for space."
-    yield observe(template, title=trial.head.title, refused=refused, writes=LARGE_KEYS)
+    yield make_observation(template, title=trial.head.title, refused=refused, writes=LARGE_KEYS)
     if FITTED in figures:
         numbers = {"free_after_s": recovered_s}
         yield RECOVERS.judge(trial, numbers=numbers, holds=recovered_s is not None)
-        yield observe("Then {keys_that_fitted:small key} fitted.")
+        yield make_observation("Then {keys_that_fitted:small key} fitted.")
 
 
 class SmallDisks(Experiment):
@@ -126,7 +126,7 @@ class SmallDisks(Experiment):
                 stage.figures[REFUSED] = sum(one.refused for one in writers)
                 stage.figures[FAILED] = sum(one.failed - one.refused for one in writers)
                 if evicts:
-                    figures = await stage.observer.figures(stage.serving)
+                    figures = await stage.observer.read_stats(stage.serving)
                     stage.figures[EVICTED] = sum(
                         of["evicted_keys_total"] for of in figures.values()
                     )
@@ -161,7 +161,13 @@ class _Writer:
     async def write(self, size_bytes: int, ttl_ms: int = TTL_MS) -> bool:
         """Write the next key. Returns whether that was acknowledged."""
         number = next(self._numbers)
-        words = ("SET", f"{self._nodes[0]}:{number}", incompressible(size_bytes), "PX", ttl_ms)
+        words = (
+            "SET",
+            f"{self._nodes[0]}:{number}",
+            make_incompressible_text(size_bytes),
+            "PX",
+            ttl_ms,
+        )
         try:
             await self._redis.ask(self._nodes[number % len(self._nodes)], DATABASE, *words)
         except CommandError as error:
@@ -207,7 +213,7 @@ async def _repair(stage: TrialContext) -> None:
 
 async def _recover(stage: TrialContext, writers: Sequence[_Writer]) -> None:
     async def is_free() -> bool:
-        figures = await stage.observer.figures(stage.members)
+        figures = await stage.observer.read_stats(stage.members)
         free = [of["store_free_bytes"] > DISK_BYTES * 3 / 4 for of in figures.values()]
         if len(free) < len(stage.members) or not all(free):
             return False

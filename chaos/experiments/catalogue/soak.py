@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Table, observe
+from chaos.checkers.findings import Finding, Measurement, Table, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY_ONE
 from chaos.checkers.recordings.recording import Trial
@@ -15,7 +15,7 @@ from chaos.checkers.rules.staleness import check_reads, staleness_by_mode, sum_s
 from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter_rise
 from chaos.checkers.support.objects import group_by_key
 from chaos.experiments.catalogue.soak_plan import ROUND_S, SPARE, draw_rounds
-from chaos.experiments.experiment import Experiment, all_trials, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial, conclude_from_all_trials
 from chaos.experiments.measurements.availability import blame_unanswered
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan, clients_for_sides
@@ -64,7 +64,7 @@ def check_recovery(trial: Trial) -> RuleOutcome:
     )
 
 
-@each_trial
+@conclude_each_trial
 def measure_round(trial: Trial) -> Iterator[Finding]:
     """Whether the cluster recovered, and what the round cost its clients."""
     yield check_recovery(trial)
@@ -76,13 +76,13 @@ def measure_round(trial: Trial) -> Iterator[Finding]:
     yield Measurement("replicas_equal_after_the_last_request_s", trial.head.converged_after_s)
 
 
-@all_trials
+@conclude_from_all_trials
 def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
     """What was broken, what the nodes did about it, and what clients did."""
     kinds = Counter(fault.kind for trial in trials for fault in trial.head.faults)
     asked = [op for trial in trials for op in trial.operations]
     seen = [read for trial in trials for read in check_reads(trial.operations, trial.head.modes)]
-    yield observe(
+    yield make_observation(
         "{faults:fault} ({kinds}) in {rounds:round}. In the whole run,"
         " {answered_percent} of {requests:request} were answered and {stale_percent} of reads were"
         " stale.",
@@ -94,10 +94,12 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         stale_percent=sum_staleness(seen).percent,
     )
     if None in (took_s := [trial.head.converged_after_s for trial in trials]):
-        yield observe("In one round replicas were not seen equal again.")
+        yield make_observation("In one round replicas were not seen equal again.")
     else:
         equal_s = max(filter(None, took_s), default=0.0)
-        yield observe("Replicas were equal within {equal_s} of the last request.", equal_s=equal_s)
+        yield make_observation(
+            "Replicas were equal within {equal_s} of the last request.", equal_s=equal_s
+        )
     faults = [
         {"round": trial.head.title, "from_s": fault.began.until_s}
         | {"until_s": fault.ended.until_s if fault.ended else "the end"}
@@ -214,7 +216,7 @@ def _announce(stage: TrialContext) -> None:
 
 
 def _named(flow: LoadSpec) -> str:
-    return f"{flow.make().name} on {flow.options['keys']} keys, {flow.mode.name}, steps/s"
+    return f"{flow.make_workload().name} on {flow.options['keys']} keys, {flow.mode.name}, steps/s"
 
 
 async def _date(stage: TrialContext, node: str, dated: WriteOnce) -> None:

@@ -18,7 +18,12 @@ from chaos.experiments.trial.plan import NODES, LoadSpec, MembershipChange, load
 from chaos.faults.fault import Fault
 from chaos.faults.generator import CUT_SHAPES, FaultTarget
 from chaos.faults.links import CutKind
-from chaos.faults.schedule import STUTTER_PERIOD_S, KillTrigger, ScheduledFault, stutter
+from chaos.faults.schedule import (
+    STUTTER_PERIOD_S,
+    KillTrigger,
+    ScheduledFault,
+    schedule_short_pauses,
+)
 from chaos.workloads.blind import BlindWrites
 from chaos.workloads.cart import ShoppingCarts
 from chaos.workloads.claims import NameClaims
@@ -343,7 +348,9 @@ def _downs(rng: Random, slot: _Slot) -> Iterator[ScheduledFault]:
         case "wipe":
             yield slot.schedule(Fault.of(rng.choice(("old-disk", "wipe")), nodes[0]))
         case "stutter":
-            yield from stutter(nodes[:1] * max(1, int(slot.lasts_s / STUTTER_PERIOD_S)), slot.at_s)
+            yield from schedule_short_pauses(
+                nodes[:1] * max(1, int(slot.lasts_s / STUTTER_PERIOD_S)), slot.at_s
+            )
         case "pause":
             yield slot.schedule(Fault.of("pause", nodes[0]))
         case "clock":

@@ -3,13 +3,13 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, observe
+from chaos.checkers.findings import Finding, Measurement, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.commands import RedisCommand
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import fault_window, steady_window
 from chaos.checkers.rules import commands
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import longest_outage_s
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import AROUND_S, NODES, ClientPlan, TrialPlan, load_per_mode
@@ -31,7 +31,7 @@ ANSWERED: Final = Rule("each node answers 99 % of the calls once the fault is de
 SERVED_AGAIN: Final = Rule("the key is served again within a second of the kill")
 
 
-@each_trial
+@conclude_each_trial
 def check_calls_answered(trial: Trial) -> Iterator[Finding]:
     """How many calls the nodes that ran have answered, and the longest time without an answer."""
     whole, known = fault_window(trial), steady_window(trial)
@@ -54,7 +54,7 @@ def check_calls_answered(trial: Trial) -> Iterator[Finding]:
     yield Measurement("answered_since_the_fault_began_percent", percent_answered(calls))
     yield Measurement("longest_time_without_an_answer_ms", 1000 * pause_s)
     template = "Once it was known that {title}, calls were answered: {answered_percent:through}."
-    yield observe(template, title=trial.head.title, answered_percent=shares)
+    yield make_observation(template, title=trial.head.title, answered_percent=shares)
 
 
 def check_tokens_unique(trial: Trial) -> RuleOutcome:

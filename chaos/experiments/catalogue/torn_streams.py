@@ -11,7 +11,7 @@ from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_window, requests_in
 from chaos.clusters.local.open_files import count_open_files
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import blame_unanswered
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, clients_for_sides, load_per_mode
@@ -54,7 +54,7 @@ _OPTIONS: Final[Mapping[str, tuple[str, Sequence[int]]]] = {
 """The kinds of fault, each with the option that is drawn, and its values."""
 
 
-@each_trial
+@conclude_each_trial
 def check_errors_and_recovery(trial: Trial) -> Iterator[Finding]:
     """How requests failed while streams were torn, and whether all recovered."""
     torn, after = requests_in(trial, fault_window(trial)), _after(trial)
@@ -179,7 +179,7 @@ def _recovers(trial: Trial) -> RuleOutcome:
 
 async def _count_files(stage: TrialContext, label: str) -> None:
     """How many files each node has open, but for its clients' connections, which come and go."""
-    figures = await stage.observer.figures(stage.plan.nodes)
+    figures = await stage.observer.read_stats(stage.plan.nodes)
     for node, seen in figures.items():
         if (files := count_open_files(int(seen["os_pid"]))) is not None:
             stage.figures[label + node] = files - seen["http_connections"]

@@ -4,17 +4,17 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, Measurement, RequestDiagram, observe
+from chaos.checkers.findings import Finding, Measurement, RequestDiagram, make_observation
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import group_by_key
-from chaos.checkers.support.spans import inner_span
+from chaos.checkers.support.spans import certain_fault_span
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
-from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.additions import check_additions, final_values
 from chaos.experiments.measurements.availability import find_suspicions
 from chaos.experiments.trial.context import Traffic, TrialContext
@@ -53,11 +53,14 @@ class LaterWrite(NamedTuple):
     stays: bool
 
 
-@each_trial
+@conclude_each_trial
 def measure_surviving_writes(trial: Trial) -> Iterator[Finding]:
     """Whether the later of two writes stayed, by the clock of its node."""
     [_, cut] = trial.head.faults
-    torn, seen = _later(trial, LAST, inner_span(cut)), _later(trial, SEEN, Window(0, math.inf))
+    torn, seen = (
+        _later(trial, LAST, certain_fault_span(cut)),
+        _later(trial, SEEN, Window(0, math.inf)),
+    )
     groups = {
         f"connected, through {WRONG} (slow)": (_by(SLOW, seen), 100.0),
         f"across the split, through {WRONG} (slow)": (_by(SLOW, torn), 0.0),
@@ -66,14 +69,16 @@ def measure_surviving_writes(trial: Trial) -> Iterator[Finding]:
     }
     kept = check_additions(trial)
     yield from (kept, _ordered(trial, seen), _trusted(trial, cut), *_lanes(trial, torn))
-    yield observe("With last write wins, the later write stayed:")
+    yield make_observation("With last write wins, the later write stayed:")
     for group, (own, predicted) in groups.items():
         stayed = sum(one.stays for one in own)
         share = percent(stayed, len(own))
         yield Measurement("later_writes_that_stay_percent", share, predicted, 0.0, group=group)
-        yield observe("{stayed} of {keys} {group};", stayed=stayed, keys=len(own), group=group)
+        yield make_observation(
+            "{stayed} of {keys} {group};", stayed=stayed, keys=len(own), group=group
+        )
     template = "with siblings, {lost} of {added:acknowledged addition} were lost."
-    yield observe(template, lost=len(kept.breaches), added=kept.checked)
+    yield make_observation(template, lost=len(kept.breaches), added=kept.checked)
 
 
 class WrongClock(Experiment):

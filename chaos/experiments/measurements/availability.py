@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import Final
 
-from chaos.checkers.findings import Availability, Findings, collect_findings, observe
+from chaos.checkers.findings import Availability, Findings, collect_findings, make_observation
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions import availability as predictions
 from chaos.checkers.predictions.availability import READ, WRITE, Reaches
@@ -87,7 +87,7 @@ def check_predicted_availability(
     rules = [
         check_all_sides_asked(one, rows) for one in trials if one.head.faults and one.operations
     ]
-    return collect_findings([observe("{availability}"), *rules, *rows])
+    return collect_findings([make_observation("{availability}"), *rules, *rows])
 
 
 def measure_availability(
@@ -103,7 +103,7 @@ def measure_availability(
     return tuple(
         row
         for trial in trials
-        for reached_ in (reaches or predictions.reach_in_trial(trial),)
+        for reached_ in (reaches or predictions.reachability_in_trial(trial),)
         for mode in trial.head.modes
         for side in (*trial.head.sides, "roaming")
         for action in ACTIONS

@@ -4,14 +4,14 @@ from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Observation, Table, observe
+from chaos.checkers.findings import Finding, Measurement, Observation, Table, make_observation
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.rules.staleness import check_reads, reads_in_window
 from chaos.checkers.support.arrivals import OVERFULL
-from chaos.checkers.support.spans import outer_span
-from chaos.experiments.experiment import each_trial
+from chaos.checkers.support.spans import possible_fault_span
+from chaos.experiments.experiment import conclude_each_trial
 from chaos.experiments.measurements.availability import blame_unanswered, latency_quantile_ms
 from chaos.report.times import percent_answered
 
@@ -38,21 +38,21 @@ def split_into_phases(trial: Trial) -> dict[str, Window]:
 
 def _faulty(trial: Trial) -> Window:
     """From when the lab began to make the first fault until it had undone the last."""
-    spans = [outer_span(fault, trial.head.duration_s) for fault in trial.head.faults]
+    spans = [possible_fault_span(fault, trial.head.duration_s) for fault in trial.head.faults]
     return Window(min(span.from_s for span in spans), max(span.until_s for span in spans))
 
 
-@each_trial
+@conclude_each_trial
 def measure_phases(trial: Trial) -> Iterator[Finding]:
     """How requests went before, during and after the faults."""
     if trial.head.faults:
         template = "From the first fault to the end of the last ({title}, {from_s} to {until_s}):"
-        yield observe(template, title=trial.head.title, **_faulty(trial)._asdict())
+        yield make_observation(template, title=trial.head.title, **_faulty(trial)._asdict())
         yield from _by_mode(trial, _faulty(trial))
     yield _table(trial)
 
 
-@each_trial
+@conclude_each_trial
 def check_move(trial: Trial) -> Iterator[Finding]:
     """Whether the move ended, and how requests went in each phase."""
     head, took_s = trial.head, _took_s(trial)
@@ -63,12 +63,12 @@ def check_move(trial: Trial) -> Iterator[Finding]:
     yield ENDED.judge(trial, len(serving), breaches=breaches)
     yield Measurement("duration_of_the_move_s", took_s)
     ending = "did not end" if took_s is None else "took {duration_of_the_move_s}"
-    yield observe(f"The move {ending} ({{title}}). From its start on:", title=head.title)
+    yield make_observation(f"The move {ending} ({{title}}). From its start on:", title=head.title)
     yield from _by_mode(trial, Window(head.mark_s("ordered") or head.duration_s, head.duration_s))
     yield _table(trial)
 
 
-@each_trial
+@conclude_each_trial
 def check_all_answered(trial: Trial) -> Iterator[Finding]:
     """No request fails once the members are changed, or else once the fault is there."""
     since_s = trial.head.mark_s("ordered") or trial.head.mark_s("broken") or 0.0
@@ -95,7 +95,9 @@ def _by_mode(trial: Trial, window: Window) -> Iterator[Observation]:
     for mode in (mode.name for mode in trial.head.modes):
         if asked := _sent(op for op in window.select(trial) if op.mode == mode):
             answered, stale = sum(op.is_answered for op in asked), _stale(trial, window, mode)
-            yield observe(template, mode=mode, answered=answered, sent=len(asked), stale=stale)
+            yield make_observation(
+                template, mode=mode, answered=answered, sent=len(asked), stale=stale
+            )
 
 
 def _table(trial: Trial) -> Table:

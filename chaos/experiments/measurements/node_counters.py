@@ -5,7 +5,7 @@ from chaos.experiments.trial.context import TrialContext
 
 async def read_gauge(stage: TrialContext, figure: str) -> dict[str, int]:
     """A figure such as `hints_held`, by node, of those that answer."""
-    figures = await stage.observer.figures(stage.serving)
+    figures = await stage.observer.read_stats(stage.serving)
     return {node: int(seen[figure]) for node, seen in figures.items()}
 
 

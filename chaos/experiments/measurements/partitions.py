@@ -3,15 +3,19 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Table, observe
-from chaos.checkers.predictions.availability import count_targets, predicted_percent, reach_in_trial
+from chaos.checkers.findings import Finding, Measurement, Table, make_observation
+from chaos.checkers.predictions.availability import (
+    count_targets,
+    predicted_percent,
+    reachability_in_trial,
+)
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import detected_window, requests_in, steady_window
 from chaos.checkers.rules import staleness
 from chaos.checkers.rules.staleness import ReadCheck
 from chaos.checkers.support.counters import counter_rise
-from chaos.experiments.experiment import all_trials, each_trial
+from chaos.experiments.experiment import conclude_each_trial, conclude_from_all_trials
 from chaos.experiments.measurements.availability import ACTIONS
 from chaos.report.times import percent_answered
 
@@ -22,7 +26,7 @@ _LOOKS_MIN: Final = 3
 
 def tabulate_by_node(trial: Trial, action: str) -> Table:
     """The percentage of requests that each node answered, beside the prediction."""
-    window, reaches = steady_window(trial), reach_in_trial(trial)
+    window, reaches = steady_window(trial), reachability_in_trial(trial)
     asked = [op for op in requests_in(trial, window) if op.action in ACTIONS[action]]
 
     def cell(node: str, mode: ConsistencyMode) -> tuple[float | None, float | None]:
@@ -43,11 +47,11 @@ def tabulate_by_node(trial: Trial, action: str) -> Table:
     )
 
 
-@all_trials
+@conclude_from_all_trials
 def measure_stale_reads(trials: Sequence[Trial]) -> Iterator[Finding]:
     """How many percent of the reads on each side were stale once the split was detected."""
     stale = staleness.staleness_by_mode(read for trial in trials for read in _seen(trial))
-    yield observe(
+    yield make_observation(
         "Stale reads from the detection of the split to its end: {stale_percent:with}.",
         stale_percent={mode: of.percent for mode, of in stale.items() if of.stale},
     )
@@ -94,7 +98,7 @@ def status_changes_per_minute(trial: Trial) -> float | None:
     return 60 * changed / (until_s - from_s) / len(trial.head.nodes)
 
 
-@each_trial
+@conclude_each_trial
 def measure_detection(trial: Trial) -> Iterator[Finding]:
     """How long it took from the cut until every node acted on it."""
     window, begun_s = detected_window(trial), trial.head.faults[0].began.until_s

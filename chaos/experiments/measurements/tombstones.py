@@ -69,7 +69,7 @@ def find_resurrections(trial: Trial) -> dict[int, Breach]:
 
     Strict quorums with R + W > N never may. Others may until the tombstone has been collected.
     """
-    overlap = {mode.name for mode in trial.head.modes if mode.overlaps}
+    overlap = {mode.name for mode in trial.head.modes if mode.has_overlapping_quorums}
     forgotten_s = trial.head.mark_s(FORGOTTEN) or float("inf")
     found: dict[int, Breach] = {}
     for operations in group_by_key(trial.operations).values():

@@ -35,7 +35,7 @@ class Batch(NamedTuple):
     runs: Sequence[RunRequest]
 
 
-async def perform(batch: Batch, console: Console) -> Verdict:
+async def run_batch(batch: Batch, console: Console) -> Verdict:
     """Run, judge and report each experiment.
 
     Raises:
@@ -61,8 +61,8 @@ async def perform(batch: Batch, console: Console) -> Verdict:
     return _conclude(batch.title, judgements, batch.directory, console)
 
 
-def simulate(batch: Batch, console: Console) -> Verdict:
-    """Like `perform`, but in the simulation. Must not be called inside an event loop."""
+def simulate_batch(batch: Batch, console: Console) -> Verdict:
+    """Like `run_batch`, but in the simulation. Must not be called inside an event loop."""
     from chaos.experiments.runner import simulated_run  # a real run need not import the store
 
     for order in batch.runs:
@@ -93,7 +93,7 @@ def _conclude(
 def _require_possible(order: RunRequest) -> None:
     """Refuse a store that cannot run, and to leave links out of a mesh that has no such links."""
     for plan in order.plans():
-        DEPLOYMENTS[plan.store].require(order.wiring)
+        DEPLOYMENTS[plan.store].require_runnable(order.wiring)
         unknown = order.wiring.bypassed - all_links(plan.nodes, [one.name for one in plan.clients])
         if unknown:
             listed = ", ".join(map(str, sorted(unknown)))

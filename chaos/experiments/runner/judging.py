@@ -5,7 +5,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Anomalies, Findings, Judgement, collect_findings, observe
+from chaos.checkers.findings import (
+    Anomalies,
+    Findings,
+    Judgement,
+    collect_findings,
+    make_observation,
+)
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_of_run
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
@@ -31,13 +37,13 @@ def judge_run(experiment: Experiment, recording: Recording) -> Judgement:
     if short is not None:
         template = "Trial {trial} was cut short: {reason}."
         findings = collect_findings(
-            [observe(template, trial=short.name, reason=short.head.cut_short)]
+            [make_observation(template, trial=short.name, reason=short.head.cut_short)]
         )
     elif recording.trials and all(_is_as_meant(trial, experiment) for trial in recording.trials):
         findings = experiment.conclude(recording)
     else:
         findings = collect_findings(
-            [observe("A planned fault did not happen, so nothing is concluded.")]
+            [make_observation("A planned fault did not happen, so nothing is concluded.")]
         )
     always = [
         outcome

@@ -212,9 +212,9 @@ async def perform_trial(
                 stage.mark("quiet")
         await _last_look(sampler, stage.serving)
         progress.say("reading what every replica holds")
-        final = await stage.dump()
+        final = await stage.dump_replicas()
         progress.say("reading every key")
-        last_reads = await stage.last_reads(REQUEST_TIMEOUT_S)
+        last_reads = await stage.read_all_objects(REQUEST_TIMEOUT_S)
     return Trial(
         head=TrialHead(
             name=plan.name,
@@ -233,7 +233,7 @@ async def perform_trial(
             convergence_s_max=plan.convergence_s_max,
             cut_short=cut_short,
             problems=(*died, *_problems(directory, stage.expected_errors)),
-            hints=sampler.hints(),
+            hints=sampler.sum_hint_counters(),
             settings=_settings(plan),
             figures={**stage.figures, **stage.cluster.counts},
         ),

@@ -159,7 +159,7 @@ class TrialContext(Nemesis):
         self._sampler.watched = {place: self.placements[place].primaries for place in places}
 
     async def _locate(self, places: Sequence[ObjectKey]) -> None:
-        placements = await self.observer.locate(places, *self.serving)
+        placements = await self.observer.locate_objects(places, *self.serving)
         self.placements.update(zip(places, placements, strict=True))
 
     @asynccontextmanager
@@ -187,9 +187,9 @@ class TrialContext(Nemesis):
             async with load.running():
                 yield load
         finally:  # a trial that is cut short must still show whether the machine was too busy
-            self.count("arrivals", load.sent)
-            self.count("arrivals never sent", load.never_sent)
-            self.count("arrivals whose turn never came", load.overdue)
+            self.add_to_figure("arrivals", load.sent)
+            self.add_to_figure("arrivals never sent", load.never_sent)
+            self.add_to_figure("arrivals whose turn never came", load.overdue)
             self.figures[LATE] = max(self.figures.get(LATE, 0.0), load.late_s_max)
 
     async def count_differing(self) -> int:
@@ -199,7 +199,7 @@ class TrialContext(Nemesis):
             ClusterError: a node does not say what it holds.
         """
         digests: dict[tuple[str, str], set[str | None]] = {}
-        for state in await self.dump():
+        for state in await self.dump_replicas():
             if state.primary:
                 digests.setdefault((state.bucket, state.key), set()).add(state.digest)
         return sum(len(found) > 1 for found in digests.values())
@@ -210,11 +210,11 @@ class TrialContext(Nemesis):
         Those without it are asked twice: a hint or a copy may have moved between two answers.
         """
         from_s, observer, place = self.clock_s(), self.observer, (mode.bucket_type, bucket, key)
-        found = await observer.holders(place, self.serving)
+        found = await observer.find_key_holders(place, self.serving)
         lacking = [node for node, has in found.items() if not any(has)]
         if len(found) - len(lacking) < mode.n:
             found = {node: has for node, has in found.items() if any(has)}
-            found |= await observer.holders(place, lacking)
+            found |= await observer.find_key_holders(place, lacking)
         copies = CopyCount(
             bucket=bucket,
             key=key,
@@ -226,12 +226,12 @@ class TrialContext(Nemesis):
         )
         self.copies.append(copies)
 
-    async def dump(self) -> tuple[ReplicaState, ...]:
+    async def dump_replicas(self) -> tuple[ReplicaState, ...]:
         """What every node that serves holds of every object now."""
         primaries = {place: where.primaries for place, where in self.placements.items()}
-        return await self.observer.dump(self.serving, list(primaries), primaries)
+        return await self.observer.dump_replicas(self.serving, list(primaries), primaries)
 
-    async def last_reads(self, timeout_s: float) -> tuple[Operation, ...]:
+    async def read_all_objects(self, timeout_s: float) -> tuple[Operation, ...]:
         """Every object as every node that serves shows it now."""
         return await self.deployment.read_every_key(
             self._modes, self.serving, RequestLog(self.clock_s), timeout_s

@@ -220,7 +220,7 @@ class _Lanes:
     def take(self) -> int:
         if self._free:
             return heapq.heappop(self._free)
-        self._lanes.append(self._client.lane(len(self._lanes) + 1))
+        self._lanes.append(self._client.copy_for_lane(len(self._lanes) + 1))
         return len(self._lanes) - 1
 
     def give_back(self, number: int) -> None:

@@ -86,7 +86,7 @@ class Nemesis:
         """Record a mark at the current time."""
         self._log.mark(name, self.clock_s())
 
-    def count(self, figure: str, more: float) -> None:
+    def add_to_figure(self, figure: str, more: float) -> None:
         """Add to a figure."""
         self.figures[figure] = self.figures.get(figure, 0) + more
 

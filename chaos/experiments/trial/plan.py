@@ -58,7 +58,7 @@ class LoadSpec:
     at_random: bool = False
     seed: str = ""
 
-    def make(self) -> Workload:
+    def make_workload(self) -> Workload:
         """A new instance of the workload."""
         workload = self.workload(self.mode, **self.options)
         if self.seed:

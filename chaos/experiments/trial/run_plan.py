@@ -29,7 +29,10 @@ def make_traffics(plan: TrialPlan) -> list[Traffic]:
     """A plan's load, with new workloads."""
     return [
         Traffic(
-            workload=flow.make(), rate_hz=flow.rate_hz, at_random=flow.at_random, seed=flow.seed
+            workload=flow.make_workload(),
+            rate_hz=flow.rate_hz,
+            at_random=flow.at_random,
+            seed=flow.seed,
         )
         for flow in plan.load
     ]

@@ -59,7 +59,7 @@ class Sampler:
         cluster = self._deployment.cluster
         serving = [node for node in self._deployment.nodes if cluster.state_of(node) == "serving"]
         figures, divergent, link_bytes = await asyncio.gather(
-            self._deployment.observer.figures(serving),
+            self._deployment.observer.read_stats(serving),
             self._divergent(serving),
             self._deployment.count_link_bytes(),
         )
@@ -83,7 +83,7 @@ class Sampler:
         """Leave a node's hints out: it passes the last ones on and exits between two samples."""
         self._ledgers = {disk: seen for disk, seen in self._ledgers.items() if disk[0] != node}
 
-    def hints(self) -> dict[str, int]:
+    def sum_hint_counters(self) -> dict[str, int]:
         """The hint counters, summed over all nodes and disks, and the hints `held` now."""
         sums = {
             name: sum(int(seen[f"hints_{name}_total"]) for seen in self._ledgers.values())
@@ -100,7 +100,7 @@ class Sampler:
             place: [primary for primary in primaries if primary in serving]
             for place, primaries in self.watched.items()
         }
-        return await self._deployment.observer.divergent(self.watched, asked)
+        return await self._deployment.observer.count_divergent_objects(self.watched, asked)
 
 
 def _telling(figures: Mapping[str, float]) -> dict[str, float]:

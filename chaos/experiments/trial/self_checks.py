@@ -57,9 +57,9 @@ async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -
 async def _leak(deployment: Deployment, during_s: float) -> str:
     """Names the nodes that got requests during this time; "" if none did."""
     nodes = list(deployment.nodes)
-    before = await deployment.observer.figures(nodes)
+    before = await deployment.observer.read_stats(nodes)
     await asyncio.sleep(during_s)
-    after = await deployment.observer.figures(nodes)
+    after = await deployment.observer.read_stats(nodes)
     if not before.keys() == after.keys() == set(nodes):
         return "a node did not answer while all links were cut"
     heard = {node: int(after[node][_HEARD] - before[node][_HEARD]) for node in nodes}

@@ -29,7 +29,7 @@ from chaos.report.cap_table import (
 )
 from chaos.report.style import Chart, Tooltips
 from chaos.report.tables import format_table
-from chaos.report.words import printable
+from chaos.report.words import make_printable
 
 _HEAD_IN = 0.78
 _ROW_IN = 0.31
@@ -72,7 +72,7 @@ def draw_cap_map(dots: Sequence[CapDot]) -> Chart | None:
     figure, tips = style.make_figure(panel_in * len(faults) + _NOTE_IN), Tooltips()
     for place, fault in enumerate(faults):
         columns = _columns(figure, panel_in * place + _HEAD_IN, rows)
-        _name(columns[0], f"CAP map: {'no fault' if fault == QUIET else printable(fault)}")
+        _name(columns[0], f"CAP map: {'no fault' if fault == QUIET else make_printable(fault)}")
         _explain_marks(columns[-1], len(rows), set(map(_mark, shown)), has_calm=bool(quiet))
         for dot in (dot for dot in shown if dot.fault == fault):
             for axes, column in zip(columns, COLUMNS, strict=True):

@@ -13,11 +13,11 @@ from matplotlib.axes import Axes
 
 from chaos.checkers.findings import RequestDiagram
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.recordings.values import named
+from chaos.checkers.recordings.values import parse_value_name
 from chaos.report import style
 from chaos.report.style import Chart, Tooltips
 from chaos.report.times import fault_spans
-from chaos.report.words import printable, shorten
+from chaos.report.words import make_printable, shorten
 
 _OPERATIONS_MAX = 60
 _LEFT_IN = 1.1
@@ -133,10 +133,10 @@ def label_request(operation: Operation) -> str:
 
 def value_name(text: str) -> str:
     """A short name for a value: its client and the number of the write."""
-    value = named(text)
+    value = parse_value_name(text)
     if value is None:
-        return shorten(printable(text), _VALUE_LETTERS_MAX)
-    return shorten(printable(f"{value.client}.{value.number}"), _VALUE_LETTERS_MAX)
+        return shorten(make_printable(text), _VALUE_LETTERS_MAX)
+    return shorten(make_printable(f"{value.client}.{value.number}"), _VALUE_LETTERS_MAX)
 
 
 def _values(shown: Sequence[str] | None) -> str:
@@ -253,7 +253,7 @@ def _name_lanes(
 ) -> None:
     names = {bar.lane: bar.operation for bar in bars}
     for lane, operation in names.items():
-        name = f"{printable(operation.client)}\n{printable(operation.side)}".strip()
+        name = f"{make_printable(operation.client)}\n{make_printable(operation.side)}".strip()
         style.write_text(
             axes, name, (0, tops[lane] + levels[lane] / 2), (-8, 0), "x", ha="right", va="center"
         )

@@ -5,11 +5,11 @@ from typing import Final
 from matplotlib.axes import Axes
 
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial
-from chaos.checkers.support.spans import outer_span
+from chaos.checkers.support.spans import possible_fault_span
 from chaos.report import style
 from chaos.report.style import PanelRow, Tooltips
 from chaos.report.times import fault_spans, trial_end_s
-from chaos.report.words import format_number, printable, shorten
+from chaos.report.words import format_number, make_printable, shorten
 from dynamo.core.reports.wording import pluralize
 
 _SHOWN_MARKS: Final[dict[str, str]] = {
@@ -78,7 +78,7 @@ def _draw_lane(
 ) -> None:
     colour = style.FAULT_COLOURS.get(faults[0].kind, style.MUTED)
     for fault in faults:
-        span = outer_span(fault, end_s)
+        span = possible_fault_span(fault, end_s)
         length_s = max(span.until_s - span.from_s, 0.002 * end_s)
         bar = axes.barh(lane + 0.5, length_s, left=span.from_s, height=0.66, color=colour)[0]
         bar.set_alpha(0.35)
@@ -91,12 +91,18 @@ def _name_lane(axes: Axes, faults: list[RecordedFault], lane: int, end_s: float)
     text = f"{faults[0].kind}: {faults[0].description}" if len(words) == 1 else faults[0].kind
     if len(faults) > 1:
         text += f" ({pluralize(len(faults), 'time')})"
-    first = outer_span(faults[0], end_s)
+    first = possible_fault_span(faults[0], end_s)
     right = first.from_s > 0.5 * end_s
-    at = (outer_span(faults[-1], end_s).until_s if right else first.from_s, lane + 0.5)
+    at = (possible_fault_span(faults[-1], end_s).until_s if right else first.from_s, lane + 0.5)
     ha, right_pt = ("right", -4) if right else ("left", 4)
     style.write_text(
-        axes, shorten(printable(text), _LETTERS_MAX), at, (right_pt, 0), ha=ha, va="center", size=8
+        axes,
+        shorten(make_printable(text), _LETTERS_MAX),
+        at,
+        (right_pt, 0),
+        ha=ha,
+        va="center",
+        size=8,
     )
 
 

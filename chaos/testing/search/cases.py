@@ -34,7 +34,7 @@ class Case:
     faults: tuple[ScheduledFault, ...] = ()
 
     @property
-    def world(self) -> int:
+    def cluster_seed(self) -> int:
         """The seed of the simulated cluster, which `SEEDS_PER_BASELINE` cases share."""
         return self.seed // SEEDS_PER_BASELINE
 
@@ -64,7 +64,7 @@ class FaultInterval:
     from_s: float
     until_s: float = math.inf
 
-    def meets(self, request: SeenRequest) -> bool:
+    def affects_request(self, request: SeenRequest) -> bool:
         """Whether the request overlapped the fault in time, and needed an affected node or link."""
         if request.sent_s > self.until_s or (request.ended_s or math.inf) <= self.from_s:
             return False
@@ -105,13 +105,13 @@ class Run:
     digest: str
 
     @property
-    def replay(self) -> str:
+    def replay_string(self) -> str:
         """The value for `--dynamo-replay` that repeats this run."""
         return f"{self.case} #{self.digest}"
 
     def is_affected(self, request: SeenRequest) -> bool:
-        """Whether a fault may have affected the request; see `FaultInterval.meets`."""
-        return any(span.meets(request) for span in self.spans)
+        """Whether a fault may have affected the request; see `FaultInterval.affects_request`."""
+        return any(span.affects_request(request) for span in self.spans)
 
     @property
     def affected_requests(self) -> list[SeenRequest]:

@@ -4,7 +4,7 @@ from collections.abc import Collection, Sequence
 from random import Random
 from typing import Final
 
-from chaos.faults.generator import FaultTarget, choose_shape, shapes_of
+from chaos.faults.generator import FaultTarget, choose_shape, select_fault_shapes
 from chaos.faults.schedule import DURATIONS_S, ScheduledFault
 from chaos.simulation.requests import SeenRequest
 from chaos.testing.search.cases import Case
@@ -28,7 +28,7 @@ def draw_case(
     seed: int, work: Sequence[SeenRequest], nodes: Sequence[str], kinds: Collection[str]
 ) -> Case:
     """Draw up to three faults of different shapes; fewer if there are few requests (`work`)."""
-    rng, shapes = Random(f"faults/{seed}"), shapes_of(kinds)
+    rng, shapes = Random(f"faults/{seed}"), select_fault_shapes(kinds)
     asked = sorted({request.node for request in work})
     faults: list[ScheduledFault] = []
     for _ in range(min(3, len(shapes), rng.randint(1, 2) + len(work) // 5)):

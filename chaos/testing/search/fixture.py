@@ -41,7 +41,9 @@ class SimulatedFault:
         await self._timeline.wait_for_handoff()
 
     def __enter__(self) -> NoReturn:
-        raise SettingError(f"write `async with dynamo_simulation.{self._interval.fault.call}:`")
+        raise SettingError(
+            f"write `async with dynamo_simulation.{self._interval.fault.python_call}:`"
+        )
 
     def __exit__(self, *_: object) -> None:
         """Never called, but `with` needs it to exist before `__enter__` can raise its error."""

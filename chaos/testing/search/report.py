@@ -35,7 +35,7 @@ def format_failure(
         "\n".join(_timeline(run)),
         _wrapped(_advice(finding)),
         "Replay this run:\n\n"
-        f"    pytest {shlex.quote(test_id)} --dynamo-replay={shlex.quote(run.replay)}",
+        f"    pytest {shlex.quote(test_id)} --dynamo-replay={shlex.quote(run.replay_string)}",
         "\n".join(_on_real_nodes(finding)),
     ]
     return "\n" + "\n\n".join(filter(None, parts))
@@ -48,7 +48,7 @@ def format_seed_counts(tally: SeedCounts) -> str:
     return f"{pluralize(tally.passed, 'seed')} passed, in which {met} met a fault{missed}"
 
 
-def format_trace_note(run: Run, digest: str) -> str:
+def describe_replay_match(run: Run, digest: str) -> str:
     """A note on whether a replay's trace matches the original's `digest`; "" without a digest."""
     if digest in ("", run.digest):
         return "Its trace is the recorded one." * bool(digest)
@@ -81,7 +81,7 @@ def _fault_lines(run: Run) -> Iterator[str]:
     spans = list(run.spans)
     for each in run.case.faults:
         span = next((span for span in spans if _is_span_of_fault(span, each)), None)
-        met = [request for request in run.requests if span and span.meets(request)]
+        met = [request for request in run.requests if span and span.affects_request(request)]
         if span:
             spans.remove(span)
         begins = f"at request {each.at_request}" if each.at_request else "before the work"
@@ -219,7 +219,7 @@ def _on_real_nodes(finding: Finding) -> Iterator[str]:
     run = finding.run
     if not run.case.faults:
         return
-    calls = ", ".join(f"dynamo_cluster.{each.fault.call}" for each in run.case.faults)
+    calls = ", ".join(f"dynamo_cluster.{each.fault.python_call}" for each in run.case.faults)
     numbers = [at for at, one in enumerate(run.work, 1) if run.is_affected(one)] or [1]
     which = f"requests {numbers[0]} to {numbers[-1]}" if numbers[1:] else f"request {numbers[0]}"
     what = (

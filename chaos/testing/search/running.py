@@ -78,7 +78,7 @@ def run_once(test: Test, case: Case, *, nodes: int, timeout_s: float) -> Run:
     async def main(loop: VirtualLoop) -> Run:
         loops.append(loop)
         loop.set_exception_handler(on_loop_exception)
-        world = World(loop, case.world, options)
+        world = World(loop, case.cluster_seed, options)
         serve_clients(world)
         await world.start_all()
         return await _run_in(world, test, case, timeout_s)

@@ -84,8 +84,8 @@ class Search:
         self._calm: Run | None = None
 
     def run_baseline(self, seed: int) -> Run:
-        """The fault-free baseline run for this seed. Seeds with the same `Case.world` share it."""
-        if self._calm is None or self._calm.case.world != Case(seed).world:
+        """The fault-free run for this seed. Seeds with the same `Case.cluster_seed` share it."""
+        if self._calm is None or self._calm.case.cluster_seed != Case(seed).cluster_seed:
             self._calm = self._run_with_timeout(Case(seed), self._settings.timeout_s)
         return self._calm
 
@@ -123,7 +123,7 @@ class Search:
             " they prove nothing; give under_faults more requests, or allow more kinds of faults"
         )
 
-    def examine(self, failed: Run, *, shrinks: bool = True) -> Finding:
+    def shrink_failure(self, failed: Run, *, shrinks: bool = True) -> Finding:
         """Shrink a failing case, and run it again last, so that pytest shows that run's output."""
         runs = {failed.case: failed}
 

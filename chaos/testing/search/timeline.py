@@ -24,7 +24,7 @@ class FaultTimeline:
 
     def begin(self, fault: Fault) -> FaultInterval:
         """Add a fault, under the key `id(interval)`. Raises `SettingError` if it is invalid."""
-        interval = FaultInterval(fault.among(self.cluster.nodes), self._clock_s())
+        interval = FaultInterval(fault.resolve_nodes(self.cluster.nodes), self._clock_s())
         self.cluster.begin(fault, id(interval))
         self.intervals.append(interval)
         return interval

@@ -118,7 +118,7 @@ class RequestLog:
         self._operations[index] = replace(self._operations[index], note=note)
 
     @property
-    def under_way(self) -> int:
+    def count_in_flight(self) -> int:
         """How many have not returned."""
         return len(self._under_way)
 
@@ -238,13 +238,13 @@ class LabClient:
     async def __aexit__(self, *_: object) -> None:
         await self._open.aclose()
 
-    def lane(self, number: int) -> "LabClient":
+    def copy_for_lane(self, number: int) -> "LabClient":
         """The same client under another name, for one of several concurrent requests."""
         lane = copy.copy(self)
         lane.name = f"{self.base}.{number}"
         return lane
 
-    def in_bulk(self, target: Target, owner: asyncio.TaskGroup) -> "LabClient":
+    def open_bulk_bucket(self, target: Target, owner: asyncio.TaskGroup) -> "LabClient":
         """The same client for one bucket and node. Its concurrent requests go as bulk requests."""
         joined = cast("BucketClient", BulkBucket(self._bucket(target), owner))
         client, which = copy.copy(self), (target.node, target.mode.bucket_type, target.bucket)

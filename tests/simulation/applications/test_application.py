@@ -209,7 +209,7 @@ def test_a_client_beside_a_node_is_on_its_side(kind):
                 assert await status("n2") != 200
         with app.beside("n1"):
             assert await status("n2") == 200
-        await world.all_well()
+        await world.wait_until_healthy()
 
     in_application(program)
 

@@ -206,7 +206,7 @@ def test_nodes_that_do_not_recover_are_not_blamed_on_the_application(monkeypatch
             await cluster.under_faults(client.bucket("b").get("k"))
 
     search = search_of(test, timeout_s=1)
-    finding = search.examine(search.first_failure())
+    finding = search.shrink_failure(search.first_failure())
     assert "a bug of the store" in " ".join(format_failure(finding, search.tally, "test").split())
 
 
@@ -243,7 +243,7 @@ def test_a_shrunk_run_fails_at_the_same_place():
     search = search_of(test)
     case, _ = parse_replay("0: lose-replies n1,n2 at 1 for 0.05s")
     failed = search.run(case)
-    finding = search.examine(failed)
+    finding = search.shrink_failure(failed)
     assert finding.run.place == failed.place
     assert finding.run.case.faults[0].fault.nodes == ("n1", "n2")
     assert finding.repeats
@@ -259,7 +259,7 @@ def test_state_that_a_test_keeps_between_runs_is_not_blamed_on_a_fault():
         assert next(runs) == 0
 
     search = search_of(test)
-    finding = search.examine(search.first_failure())
+    finding = search.shrink_failure(search.first_failure())
     assert not finding.run.case.faults
     assert WHY_RUNS_DIFFER in " ".join(format_failure(finding, search.tally, "test").split())
 

@@ -187,7 +187,7 @@ class ConsistentKey:
     def _begin(self, verb, how, node, **given):
         if verb == "put":
             given["value"] = self._values = self._values + 1
-        self.history.append(one := Call(verb, how, node, self._world.true_s(), **given))
+        self.history.append(one := Call(verb, how, node, self._world.true_time_s(), **given))
         return one
 
     async def _send(self, one, method, headers=None, body=b"", suffix=""):
@@ -219,7 +219,7 @@ class ConsistentKey:
             one.outcome = Outcome.FAILED
         if one.is_acknowledged:
             # What begins in the same instant of the virtual clock comes after it.
-            one.ended_s = math.nextafter(self._world.true_s(), one.began_s)
+            one.ended_s = math.nextafter(self._world.true_time_s(), one.began_s)
             if reply.status in (200, 300) or one.verb == "get":
                 one.shown = self._version_in(reply)
                 self._seen.append(one.shown)

@@ -12,7 +12,7 @@ import json
 from collections import Counter, defaultdict
 from itertools import count
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.core.ids import Key, encode_key
 from tests.simulation.guards.ports import ask_http, ask_redis
 from tests.simulation.support.checks import Violation
@@ -29,7 +29,7 @@ SLOPPY_DATABASE = 1
 QUERIES = ("", "?quorum=http", "?quorum=redis")
 
 KEYS = 12
-VALUE = incompressible(10_000)
+VALUE = make_incompressible_text(10_000)
 
 
 class GuardClients:

@@ -63,7 +63,7 @@ async def _run(world, plan):
         trace=str(world.trace),
         seen=sum((client.counts for client in clients), Counter([f"trigger {plan.trigger}"])),
         troubles=len(plan.victims),
-        callbacks=world.loop.callbacks,
+        callbacks=world.loop.callbacks_run,
         virtual_s=world.loop.time(),
     )
 
@@ -73,7 +73,7 @@ async def _build(world, plan):
     await world.start_all()
     for _ in range(plan.gateways):
         await world.start(world.add_machine(weight=0))
-    await world.all_well()
+    await world.wait_until_healthy()
     database, sloppy = DATABASES[SLOPPY_DATABASE], {"sloppy_quorum": True}
     await world.call("n1", lambda node: node.bucket_properties.change(database, sloppy))
     await asyncio.sleep(SETTLED_S)

@@ -90,7 +90,7 @@ class KeyEvents:
             with suppress(DynamoError, ProcessDied):
                 dump = await dumped(world, node, Selection(*key.key))
         if dump:
-            dumped_s = world.true_s()
+            dumped_s = world.true_time_s()
             await restored(self._other, dump)
             await asyncio.sleep(self._rng.expovariate(1.0))
             is_flushed = any(one.is_acknowledged and one.began_s > dumped_s for one in key.flushes)
@@ -133,7 +133,7 @@ class KeyEvents:
 
     async def listing(self, key, node=None):
         """KEYS and DBSIZE read each key of the database."""
-        clients, began_s = self._clients, self._world.true_s()
+        clients, began_s = self._clients, self._world.true_time_s()
         lines = f"SELECT {key.database}", "KEYS k*", "DBSIZE"
         _, names, size = await clients.send("listing", *lines, node=node)
         keys = [one for one in clients.judged if one.database == key.database]
@@ -141,7 +141,7 @@ class KeyEvents:
             one.observe("exists", began_s, names.count(one.name))
         if not isinstance(size, Error):
             spares = sum(one.bucket == key.key.bucket for one in clients.keys) - len(keys)
-            self._sizes.append((size, spares, keys, began_s, self._world.true_s()))
+            self._sizes.append((size, spares, keys, began_s, self._world.true_time_s()))
 
     async def rot(self, _key):
         """Damage a chunk that two other nodes have. Its node checks it as if it were scrubbing."""

@@ -282,7 +282,7 @@ class SchedulePlayer:
     async def _change(self, properties):
         bucket = DATABASES[LINEARIZABLE_READS]
         await self._world.call("n1", lambda it: it.bucket_properties.change(bucket, properties))
-        await self._world.all_well()
+        await self._world.wait_until_healthy()
 
 
 def _merge(key, state, node, on_done):

@@ -47,7 +47,7 @@ async def from_one(world, node, commands):
 
 
 def shared(world):
-    return sum(world.counted()[name] for name in ("updates_grouped", "updates_pipelined"))
+    return sum(world.sum_counters()[name] for name in ("updates_grouped", "updates_pipelined"))
 
 
 def terms_begun(world):
@@ -69,10 +69,10 @@ class TestMembers:
     def test_share_one_write_and_count_singly(self, send, rank):
         @story
         async def _(world, nodes):
-            before = world.counted()
+            before = world.sum_counters()
             assert await send(world, nodes[rank], ["INCR k"] * 12) == [*range(1, 13)]
             await asyncio.sleep(0.5)
-            added = world.counted() - before
+            added = world.sum_counters() - before
             assert 0 < added["vnode_puts"] <= 3
             assert added["node_puts"] == shared(world) == 12
 
@@ -150,9 +150,9 @@ class TestMembers:
 def test_a_group_is_bounded():
     @story
     async def _(world, nodes):
-        before = world.counted()["coord_redirs"]
+        before = world.sum_counters()["coord_redirs"]
         await from_many(world, nodes[1], ["INCR k"] * (2 * OPERATIONS_MAX + 2))
-        assert world.counted()["coord_redirs"] - before == 3
+        assert world.sum_counters()["coord_redirs"] - before == 3
 
 
 def test_a_member_that_is_cancelled_during_the_read_takes_no_job():

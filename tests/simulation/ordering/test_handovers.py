@@ -39,7 +39,7 @@ async def weights_change(world):
 async def n_val_changes(world):
     for n_val in (1, 4):
         await change(world, 0, {"n_val": n_val})
-        await world.all_well()
+        await world.wait_until_healthy()
 
 
 async def another_database_is_loosened(world):
@@ -63,7 +63,7 @@ def test_busy_keys_count_exactly_and_no_outcome_is_unknown_while(event, seed):
     async def happen(world):
         await asyncio.sleep(0.3)
         await event(world)
-        await world.all_well()
+        await world.wait_until_healthy()
         await asyncio.sleep(0.3)
 
     async def work(world, node, command, happening):

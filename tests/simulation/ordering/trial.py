@@ -76,9 +76,9 @@ class OrderingTrial:
             violations=[one for key in self._all_keys for one in key.violations] + violations,
             digest=world.trace.digest(),
             trace=str(world.trace),
-            seen=sum(counts, world.counted()),
+            seen=sum(counts, world.sum_counters()),
             troubles=self._counts.total() + self._messages.counts.total(),
-            callbacks=world.loop.callbacks,
+            callbacks=world.loop.callbacks_run,
             virtual_s=world.loop.time(),
         )
 

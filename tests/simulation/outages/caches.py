@@ -10,7 +10,7 @@ uncovered   a read never shows an older value than the last that was acknowledge
 
 import asyncio
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from tests.simulation.outages.application import Application
 from tests.simulation.outages.history import ERROR_S
 
@@ -52,7 +52,7 @@ class Cache(Application):
         history = self._history
         until_s, words = (
             history.now_s() + RECOVERED_S_MAX,
-            ("SET", "last", incompressible(VALUE_BYTES)),
+            ("SET", "last", make_incompressible_text(VALUE_BYTES)),
         )
         for site in history.sites:
             while not (write := await history.ask("", site, "SELECT 1", words)).is_acknowledged:
@@ -70,7 +70,7 @@ class Cache(Application):
         fits = int(FITS * self._plan.disk_bytes / VALUE_BYTES)
         if len(self._stored) > fits and self._stored[-fits - 1] > history.now_s():
             history.short_until_s = self._stored[-fits - 1]
-        filler = incompressible(VALUE_BYTES - 16) if len(self._stored) % 8 else ""
+        filler = make_incompressible_text(VALUE_BYTES - 16) if len(self._stored) % 8 else ""
         words = ("SET", key, (text.ljust(16, ".") + filler).ljust(VALUE_BYTES, "."))
         if self._plan.eviction != "allkeys-random":
             words += ("PX", f"{round(1000 * self._ttl_s)}")

@@ -10,7 +10,7 @@ import asyncio
 from contextlib import suppress
 from itertools import permutations
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.process import ProcessDied
 from dynamo.errors import DynamoError
 from tests.simulation.outages.application import Application
@@ -47,7 +47,7 @@ class Deliveries(Application):
         await self._pause(3.0)
         for number in range(LARGE_VALUES):
             takes_s = self._rng.uniform(*LARGE_S) * plan.stragglers_s_max
-            value = incompressible(round(takes_s * plan.link_bytes_per_s))
+            value = make_incompressible_text(round(takes_s * plan.link_bytes_per_s))
             write = await self._ask("large values", site, ("SET", f"large{number}", value))
             self._large |= {f"large{number}": len(value)} if write.is_acknowledged else {}
 

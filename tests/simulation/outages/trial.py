@@ -73,7 +73,7 @@ async def _run(world, seed, plan):
         trace=str(world.trace),
         seen=sum((one.counts for one in services), Counter(history.counts)),
         troubles=len(plan.outages),
-        callbacks=world.loop.callbacks,
+        callbacks=world.loop.callbacks_run,
         virtual_s=world.loop.time(),
     )
 

@@ -120,7 +120,7 @@ def test_the_waiter_of_a_paused_node_holds_up_nobody_and_goes_on_afterwards():
         assert await is_served(world, younger, nodes[0], within_s=1.5)
         await asyncio.sleep(2 * LEASE_S)
         world.resume(paused)
-        await world.all_well()
+        await world.wait_until_healthy()
         assert await is_served(world, older, nodes[0], within_s=3)
 
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.world import until
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Remove, SetText, Touch
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.simulation
 
 ALONE = options_of(nodes=2)
 FULL = ["a write could not be stored"]
-LARGE = incompressible(1000).encode()
+LARGE = make_incompressible_text(1000).encode()
 
 
 def disks(globe, *regions):
@@ -93,7 +93,7 @@ def test_a_region_whose_clocks_are_ahead_replaces_no_value_that_lives_in_the_oth
             disk.full = True
         await asyncio.sleep(10)
         assert await globe.shown("us1", cart("k")) == {LARGE.decode()}
-        await until(lambda: eu.counted()["expired_keys_replaced"], within_s=30)
+        await until(lambda: eu.sum_counters()["expired_keys_replaced"], within_s=30)
 
     settings = replace(ALONE.settings, tombstone_collection=False)  # or that comes first
     on_globe(story, replace(ALONE, settings=settings), excused=FULL)

@@ -263,7 +263,7 @@ def test_nothing_of_resident_data_crosses_the_link():
         assert not broken
         await eu.start(eu.add_machine())
         await write_resident(globe, "eu2")
-        await eu.all_well()
+        await eu.wait_until_healthy()
         eu.crash(max(eu.node("eu1").view.primaries(encode_key(RESIDENT[0]))))
         await asyncio.sleep(3)
         await write_resident(globe, "eu1")

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
 from dynamo.core.ids import encode_key
@@ -36,7 +36,7 @@ async def written_in_a_cut(globe, count, size_bytes):
     globe.cut("eu", "us", Cut.REFUSE)
     keys = [cart(f"k{number}") for number in range(count)]
     for number, key in enumerate(keys):
-        await globe.put(f"eu{number % 3 + 1}", key, incompressible(size_bytes))
+        await globe.put(f"eu{number % 3 + 1}", key, make_incompressible_text(size_bytes))
     globe.heal("eu", "us")
     return keys
 

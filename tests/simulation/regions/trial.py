@@ -243,7 +243,7 @@ async def _trial(globe, rng):
         clients.broken += map(str, world.service.broken_rules())
         clients.seen += world.service.counts
     clients.broken += map(str, await lasting_wrong_chunks(*worlds))
-    counted = sum((world.counted() for world in worlds), Counter())
+    counted = sum((world.sum_counters() for world in worlds), Counter())
     collected = {name: counted[name] for name in ("tombstones_collected", "expired_keys_collected")}
     return clients.broken, clients.seen + troubles.seen + Counter(collected), troubles.seen.total()
 
@@ -259,7 +259,7 @@ async def _calm(globe, troubles):
             await world.supervise()
             if not world.disagreements():
                 break
-        await world.all_well()
+        await world.wait_until_healthy()
     await troubles.remove_lost()
     if len(worlds) > 1:
         await globe.link(*troubles.members)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Generic, NamedTuple, TypeVar
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World
 from dynamo.api.bulk import ObjectDelete, ObjectPut
@@ -104,7 +104,7 @@ class Judge:
         what = f"put {text} to {key} at {node} w={quorum.w} over {sorted(saw)}"
         self.note(what)
         # Large values must fill messages, and every third of the others is stored compressed.
-        filler = "\0" + incompressible(size_bytes) if size_bytes else ""
+        filler = "\0" + make_incompressible_text(size_bytes) if size_bytes else ""
         body = (text + filler[: max(size_bytes - len(text), 0)]).encode()
         body = body.ljust(0 if self._writes % 3 else BODY_BYTES_MIN)
         replaced = frozenset[str]()

@@ -358,7 +358,7 @@ class Nemesis:
     async def _lose_tail(self, rng: random.Random, lasts_s: float) -> bool:
         """A disk lies for a while, until a power cut shows it."""
         machine = self._loser()
-        self._world.lie(machine.name)
+        self._world.make_disk_lie(machine.name)
         await asyncio.sleep(min(lasts_s, LIE_S_MAX))
         if machine.process is None:
             self._world.lose_tail(machine.name)

@@ -420,9 +420,9 @@ class RedisClients:
 
     async def _change(self, key, node=None, *, then_reads=False):
         lines, change = key.draw()
-        change.began_s = began_s = self._world.true_s()
+        change.began_s = began_s = self._world.true_time_s()
         replies = await self._send(*lines, *[key.read] * then_reads, node=node)
-        ended_s, reply = self._world.true_s(), replies[len(lines) - 1]
+        ended_s, reply = self._world.true_time_s(), replies[len(lines) - 1]
         self._note(change, reply, ended_s)
         if change.text.startswith(("GETSET", "GETEX", "GETDEL")) and not isinstance(reply, Error):
             key.reference.reads.append(
@@ -454,12 +454,12 @@ class RedisClients:
         self.counts[f"commands {change.outcome.value}"] += 1
 
     async def _read(self, key, node=None):
-        began_s = self._world.true_s()
+        began_s = self._world.true_time_s()
         [reply] = await self._send(key.read, node=node)
         if not isinstance(reply, Error):
             self.counts["commands that read"] += 1
             key.reference.reads.append(
-                Read(key.read, began_s, self._world.true_s(), key.items(reply))
+                Read(key.read, began_s, self._world.true_time_s(), key.items(reply))
             )
 
     # -- styles with rules of their own ------------------------------------------------------------
@@ -509,7 +509,7 @@ class RedisClients:
 
     async def _scan_once(self):
         """A scan is a read of each key, whichever nodes go on with its cursor."""
-        began_s, keys, cursor, listed = self._world.true_s(), list(self._keys), None, []
+        began_s, keys, cursor, listed = self._world.true_time_s(), list(self._keys), None, []
         while cursor != "0":
             [reply] = await self._send(f"SCAN {cursor or 0} COUNT 20")
             if isinstance(reply, Error):
@@ -520,7 +520,7 @@ class RedisClients:
             self._broken("scan", "*", f"{sorted(listed)}")
         for key in keys:
             shown = None if key.name in listed else frozenset()
-            key.reference.reads.append(Read("SCAN", began_s, self._world.true_s(), shown))
+            key.reference.reads.append(Read("SCAN", began_s, self._world.true_time_s(), shown))
 
     async def _sliding_once(self):
         """A counter with a sliding TTL, of each type in turn. Most updates use one primary."""
@@ -537,7 +537,7 @@ class RedisClients:
             at = home if rng.random() < 0.8 else rng.choice(owners)
             is_last = n == CHANGES_MAX - 1
             change = Extension(
-                f"{key} + 4**{n} at {at}", frozenset({f"{n}"}), began_s=world.true_s()
+                f"{key} + 4**{n} at {at}", frozenset({f"{n}"}), began_s=world.true_time_s()
             )
             change.ttl_s, change.is_strict = math.inf if is_last else ttl_s, is_strict
             changes.append(change)
@@ -553,7 +553,7 @@ class RedisClients:
                 change.shown = frozenset(digits(content.value if content else 0))
                 change.has_own_copy &= _has_space(machine.disk)
                 change.is_healthy = world.service.state(at, began_s, 0) == HEALTHY
-                change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, world.true_s()
+                change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, world.true_time_s()
             except DynamoError as error:
                 change.outcome = Outcome.FAILED if error.definite else Outcome.UNKNOWN
                 home = None
@@ -566,7 +566,7 @@ class RedisClients:
 
     async def broken_rules(self):
         """Read each key through two nodes, when all is well again, and judge all."""
-        began_s = self._world.true_s()
+        began_s = self._world.true_time_s()
         for key in self._keys:
             for node in self._rng.sample(self._world.names, min(2, len(self._world.names))):
                 await self._read(key, node)

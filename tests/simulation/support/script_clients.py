@@ -115,13 +115,13 @@ class ScriptClients(RedisClients):
             [reply] = await self._send(f'SCRIPT LOAD "{source}"')
             self._loaded |= set() if isinstance(reply, Error) else {source}
         line = " ".join(map(str, (sha_of(source.encode()).decode(), 1, key, *arguments)))
-        change, was_loaded = Change(line, began_s=self._world.true_s()), source in self._loaded
+        change, was_loaded = Change(line, began_s=self._world.true_time_s()), source in self._loaded
         owners = self._primaries(Key(*DATABASES[0], key.encode()))
         node = self._rng.choice([*owners[:2], *owners[:2], None])
         [reply] = await self._send(f"EVALSHA {line}", node=node)
         if was_loaded and str(reply).startswith("NOSCRIPT"):
             self._broken("loaded", key, source)
-        self._note(change, reply, self._world.true_s())
+        self._note(change, reply, self._world.true_time_s())
         self.counts[f"scripts {change.outcome.value}"] += 1
         return change
 
@@ -150,13 +150,13 @@ class ScriptClients(RedisClients):
         async def swap():
             if (old := await self._look(register)) is not None:
                 new = f"v{next(self._numbers)}"
-                register.swaps[new] = old, Change(new, began_s=self._world.true_s())
+                register.swaps[new] = old, Change(new, began_s=self._world.true_time_s())
                 register.swaps[new] = old, await self._run(SWAP, register.name, old, new)
 
         self._burst(register.name, swap)
 
     async def _look(self, register):
-        began_s = self._world.true_s()
+        began_s = self._world.true_time_s()
         [reply] = await self._send(f"GET {register.name}")
         if isinstance(reply, Error):
             return None
@@ -168,7 +168,7 @@ class ScriptClients(RedisClients):
 
     async def _hold(self):
         """Take the lock, extend it, and release it, also if it was not won, as Redlock does."""
-        rng, now_s = self._rng, self._world.true_s
+        rng, now_s = self._rng, self._world.true_time_s
         token, ttl_s = f"t{next(self._numbers)}", rng.choice(self._commands.ttls_s)
         ttl_ms = round(1000 * ttl_s)
         change, leases = await self._run(SWAP, "lock", "nil", token, "PX", ttl_ms), []

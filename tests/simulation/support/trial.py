@@ -167,7 +167,7 @@ async def run_plan(world: World, seed: int, plan: Plan) -> Result:
     await accidents.finish()
     assert not accidents.wrongs(), accidents.wrongs()
     await reshaper.finish()
-    await world.all_well()
+    await world.wait_until_healthy()
     of_redis = commands.keys + scripts.keys + [key for one in features for key in one.keys]
     violations = await _quiet(world, plan, of_redis) or await _judge(world, plan, history)
     violations = history.violations + operators.broken_rules() + _of_moves(world, plan) + violations
@@ -210,14 +210,14 @@ async def run_plan(world: World, seed: int, plan: Plan) -> Result:
         + accidents.counts
         + world.service.counts,
         troubles=nemesis.counts.total(),
-        callbacks=world.loop.callbacks,
+        callbacks=world.loop.callbacks_run,
         virtual_s=world.loop.time(),
     )
 
 
 def _seen(world: World, history: History, nemesis: Nemesis) -> Counter[str]:
     """What happened in this world, by names that `test_swarm` asks for."""
-    seen = world.counted()
+    seen = world.sum_counters()
     seen.update({f"trouble {kind}": count for kind, count in nemesis.counts.items()})
     seen.update({f"writes {outcome.value}": history.count(outcome) for outcome in Outcome})
     seen.update({f"refused {error}": count for error, count in history.refusals.items()})
@@ -284,7 +284,7 @@ async def _collected(
     """Wait until dead keys are gone, and all is quiet again; what is not in time."""
     keys = [key_of(name) for name in plan.mix.keys]
     within_s = COLLECTED_S_MIN + COLLECTED_IN * plan.options.cluster.stragglers_s_max
-    now_ms = EPOCH_MS + int(1000 * world.true_s())
+    now_ms = EPOCH_MS + int(1000 * world.true_time_s())
     left = await _nothing_left(
         "uncollected", lambda: tombstones(world, keys) + visitors.dead(now_ms), within_s
     )

@@ -18,8 +18,8 @@ def bridge(left, middle, right):
 
 
 def requests_only(directions):
-    return links.only(TrafficKind.REQUESTS, directions)
+    return links.narrow_to_traffic(TrafficKind.REQUESTS, directions)
 
 
 def replies_only(directions):
-    return links.only(TrafficKind.REPLIES, directions)
+    return links.narrow_to_traffic(TrafficKind.REPLIES, directions)

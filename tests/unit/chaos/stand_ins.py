@@ -152,33 +152,35 @@ class Eyes:
     broken: Exception | None = None
     looks: int = 0
 
-    async def figures(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
+    async def read_stats(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
         if self.broken is not None:
             raise self.broken
         return {node: dict(self.seen[node]) for node in nodes if node in self.seen}
 
-    async def up(self, node: str) -> frozenset[str]:
+    async def read_members_up(self, node: str) -> frozenset[str]:
         self.looks += 1
         if node not in self.opinions:
             raise Overloaded(f"{node} does not answer")
         return frozenset(self.opinions[node])
 
-    async def locate(self, places: Iterable[ObjectKey], *nodes: str) -> tuple[Placement, ...]:
+    async def locate_objects(
+        self, places: Iterable[ObjectKey], *nodes: str
+    ) -> tuple[Placement, ...]:
         return tuple(
             Placement(bucket=bucket, key=key, primaries=NAMES, stand_ins=())
             for _, bucket, key in places
         )
 
-    async def divergent(
+    async def count_divergent_objects(
         self, places: Iterable[ObjectKey], primaries: Mapping[ObjectKey, Sequence[str]]
     ) -> int | None:
         return self.unlike
 
-    async def all_equal(self, nodes: Sequence[str]) -> bool:
+    async def are_replicas_equal(self, nodes: Sequence[str]) -> bool:
         self.equal_after -= 1
         return self.equal_after < 0
 
-    async def dump(
+    async def dump_replicas(
         self,
         nodes: Sequence[str],
         places: Sequence[ObjectKey],
@@ -223,7 +225,7 @@ class Cluster:
         return cast("Deployment", self)
 
     async def has_converged(self, nodes: Sequence[str]) -> bool:
-        return await self.observer.all_equal(nodes)
+        return await self.observer.are_replicas_equal(nodes)
 
     async def count_link_bytes(self) -> Mapping[str, int]:
         return self.link_bytes

@@ -18,22 +18,22 @@ def in_force(*faults, has_keys=True):
 def test_a_link_stays_cut_until_its_last_fault_ends_in_whichever_order():
     faults = in_force("split n1", "cut n1 n2")
     faults.undo("split n1")
-    assert faults.cuts()["drop"] == between("n1", "n2")
+    assert faults.cut_directions()["drop"] == between("n1", "n2")
     faults.undo("cut n1 n2")
-    assert not faults.cuts()
+    assert not faults.cut_directions()
 
 
 def test_the_end_of_an_inner_fault_brings_the_outer_one_back():
     faults = in_force("clock n1,n2 +1", "clock n1 +2")
-    assert faults.on_node("n1")["clock"].offset_s == 2
+    assert faults.faults_of_node("n1")["clock"].offset_s == 2
     faults.undo("clock n1 +2")
-    assert faults.on_node("n1")["clock"].offset_s == 1
+    assert faults.faults_of_node("n1")["clock"].offset_s == 1
 
 
 def test_what_was_repaired_inside_a_block_is_not_undone_again():
     faults = in_force("kill n1,n2")
     faults.end(["kill"], ["n1"])
-    assert [bool(faults.on_node(node)) for node in NODES] == [False, True, False]
+    assert [bool(faults.faults_of_node(node)) for node in NODES] == [False, True, False]
     faults.undo("kill n1,n2")
     faults.undo("kill n1,n2")
     assert not list(faults)
@@ -41,8 +41,8 @@ def test_what_was_repaired_inside_a_block_is_not_undone_again():
 
 def test_a_split_of_the_demo_replaces_earlier_cuts():
     faults = in_force("cut n2 n3", "delay n2", "split n1", has_keys=False)
-    assert faults.cuts()["drop"] == isolate("n1", NODES)
-    assert faults.by_direction(["delay"])
+    assert faults.cut_directions()["drop"] == isolate("n1", NODES)
+    assert faults.faults_by_direction(["delay"])
 
 
 def test_healing_a_node_ends_all_its_faults_that_do_not_stop_it():
@@ -50,7 +50,7 @@ def test_healing_a_node_ends_all_its_faults_that_do_not_stop_it():
     faults = in_force(*words)
     faults.end_between("n1", "", NODES)
     assert [fault.kind for fault, _ in faults] == ["fill-disk", "wipe", "delay"]
-    assert [*faults.on_node("n1")] == ["wipe"]
+    assert [*faults.faults_of_node("n1")] == ["wipe"]
 
 
 def test_a_newer_delay_replaces_an_older_one_on_its_links_and_0_removes_it():

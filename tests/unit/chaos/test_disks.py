@@ -141,7 +141,7 @@ async def test_a_count_finds_a_hint_that_is_delivered_between_two_answers(cluste
     async def holders(place, nodes):
         return answers.pop(0)
 
-    cluster.observer.holders = holders
+    cluster.observer.find_key_holders = holders
     await stage.count_copies(MODE, "b", "k")
     assert [(one.holders, one.hinted, one.silent) for one in stage.copies] == [
         (("n1",), (), ("n3",))

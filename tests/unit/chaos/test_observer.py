@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from chaos.checkers.recordings.recording import HeldValue, Placement, ReplicaState
-from chaos.checkers.recordings.values import TaggedValue, named
+from chaos.checkers.recordings.values import TaggedValue, parse_value_name
 from chaos.clusters.observer import ObjectKey, Observer
 from chaos.errors import ClusterError
 from dynamo.errors import DynamoError
@@ -104,7 +104,7 @@ async def test_figures_are_numbers_and_whom_a_node_takes_for_up(
 ) -> None:
     nodes.n1.answers["/stats"] = {"a": 1, "b": 0.5, "ready": True, "version": "0.1.0", "c": None}
     nodes.n1.answers["/admin/members"] = members(n1="up", n2="down")
-    assert await observer.figures(["n1"]) == {"n1": {"a": 1, "b": 0.5, "up": 1}}
+    assert await observer.read_stats(["n1"]) == {"n1": {"a": 1, "b": 0.5, "up": 1}}
 
 
 @pytest.mark.parametrize("path", ["/stats", "/admin/members"])
@@ -112,18 +112,18 @@ async def test_a_node_that_says_half_of_it_has_no_figures(
     nodes: Nodes, observer: Observer, path: str
 ) -> None:
     del nodes.n2.answers[path]
-    assert (await observer.figures(["n1", "n2"])).keys() == {"n1"}
+    assert (await observer.read_stats(["n1", "n2"])).keys() == {"n1"}
 
 
 async def test_whom_a_node_takes_for_up_is_asked_of_that_node(
     nodes: Nodes, observer: Observer
 ) -> None:
     nodes.n2.answers["/admin/members"] = members(n1="suspect", n2="up", n3="up")
-    assert await observer.up("n1") == {"n1", "n2"}
-    assert await observer.up("n2") == {"n2", "n3"}
+    assert await observer.read_members_up("n1") == {"n1", "n2"}
+    assert await observer.read_members_up("n2") == {"n2", "n3"}
     del nodes.n2.answers["/admin/members"]
     with pytest.raises(DynamoError):
-        await observer.up("n2")
+        await observer.read_members_up("n2")
 
 
 async def test_where_objects_belong_is_as_the_ring_has_it(nodes: Nodes, observer: Observer) -> None:
@@ -131,7 +131,7 @@ async def test_where_objects_belong_is_as_the_ring_has_it(nodes: Nodes, observer
         "primaries": [{"node": "n2"}, {"node": "n1"}],
         "stand_ins": [{"node": "n3"}],
     }
-    [found] = await observer.locate([PLACE], "n1")
+    [found] = await observer.locate_objects([PLACE], "n1")
     assert found == Placement(bucket="b", key="k", primaries=("n2", "n1"), stand_ins=("n3",))
 
 
@@ -139,13 +139,13 @@ async def test_a_cluster_that_does_not_say_where_objects_belong_ends_the_run(
     observer: Observer,
 ) -> None:
     with pytest.raises(ClusterError, match="does not say where keys belong"):
-        await observer.locate([PLACE], "n1")
+        await observer.locate_objects([PLACE], "n1")
 
 
 async def test_a_dump_is_what_each_node_holds(nodes: Nodes, observer: Observer) -> None:
     nodes.n1.holds(b"x", b"", digest="d7")
     nodes.n2.holds(digest=None, hinted_for=("n1",))
-    states = await observer.dump(["n1", "n2"], [PLACE], {PLACE: ("n1",)})
+    states = await observer.dump_replicas(["n1", "n2"], [PLACE], {PLACE: ("n1",)})
     held = (
         HeldValue(text="x", modified_at_ms=1_700_000_000_000),
         HeldValue(text="", deleted=True, modified_at_ms=1_700_000_000_001),
@@ -163,10 +163,10 @@ async def test_a_dump_has_the_names_of_long_values_and_what_is_wrong_with_others
 ) -> None:
     value = TaggedValue(key="k", client="c1", number=1, filler_bytes=100_000)
     nodes.n1.holds(value.body, value.body[:16_384], b"\xff\xfe")
-    [state] = await observer.dump(["n1"], [PLACE], PRIMARIES)
+    [state] = await observer.dump_replicas(["n1"], [PLACE], PRIMARIES)
     whole, cut, unknown = (held.text for held in state.values)
     assert whole == str(value)
-    assert named(cut) is None
+    assert parse_value_name(cut) is None
     assert len(cut) < 200
     assert unknown == r"\xff\xfe"
 
@@ -174,7 +174,7 @@ async def test_a_dump_has_the_names_of_long_values_and_what_is_wrong_with_others
 async def test_without_one_node_there_is_no_dump(nodes: Nodes, observer: Observer) -> None:
     nodes.n1.holds(b"x")
     with pytest.raises(ClusterError, match="a node does not say what it holds"):
-        await observer.dump(["n1", "n2"], [PLACE], PRIMARIES)
+        await observer.dump_replicas(["n1", "n2"], [PLACE], PRIMARIES)
 
 
 @pytest.mark.parametrize(("digest", "unlike"), [("d1", 0), ("d2", 1), (None, 1)])
@@ -183,26 +183,26 @@ async def test_objects_diverge_if_their_homes_hold_them_unlike(
 ) -> None:
     nodes.n1.holds(b"x", digest="d1")
     nodes.n2.holds(b"x", digest=digest)
-    assert await observer.divergent([PLACE], PRIMARIES) == unlike
+    assert await observer.count_divergent_objects([PLACE], PRIMARIES) == unlike
 
 
 async def test_a_home_that_does_not_answer_is_not_unlike(nodes: Nodes, observer: Observer) -> None:
     nodes.n1.holds(b"x")
-    assert await observer.divergent([PLACE], PRIMARIES) == 0
+    assert await observer.count_divergent_objects([PLACE], PRIMARIES) == 0
 
 
 async def test_all_is_equal_if_no_hint_is_left_and_all_trees_agree(
     nodes: Nodes, observer: Observer
 ) -> None:
     nodes.compared()
-    assert await observer.all_equal(["n1", "n2"])
+    assert await observer.are_replicas_equal(["n1", "n2"])
 
 
 @pytest.mark.parametrize("left", ["hints_held", "orphan_partitions"])
 async def test_a_copy_at_another_node_has_yet_to_be_handed_over(nodes, observer, left):
     nodes.compared()
     nodes.n2.answers["/stats"][left] = 1
-    assert not await observer.all_equal(["n1", "n2"])
+    assert not await observer.are_replicas_equal(["n1", "n2"])
 
 
 async def test_of_a_node_that_does_not_answer_nobody_knows(
@@ -210,18 +210,18 @@ async def test_of_a_node_that_does_not_answer_nobody_knows(
 ) -> None:
     nodes.compared()
     del nodes.n2.answers["/stats"]
-    assert not await observer.all_equal(["n1", "n2"])
+    assert not await observer.are_replicas_equal(["n1", "n2"])
 
 
 async def test_trees_that_differ_are_not_equal(nodes: Nodes, observer: Observer) -> None:
     nodes.compared(equal=False)
-    assert not await observer.all_equal(["n1", "n2"])
+    assert not await observer.are_replicas_equal(["n1", "n2"])
 
 
 async def test_trees_of_a_silent_replica_are_not_equal(nodes: Nodes, observer: Observer) -> None:
     nodes.compared(silent=("n2",))
-    assert not await observer.all_equal(["n1", "n2"])
+    assert not await observer.are_replicas_equal(["n1", "n2"])
 
 
 async def test_if_nobody_compares_it_is_not_known(nodes: Nodes, observer: Observer) -> None:
-    assert not await observer.all_equal(["n1", "n2"])
+    assert not await observer.are_replicas_equal(["n1", "n2"])

@@ -170,7 +170,7 @@ async def test_what_a_node_holds_that_cannot_be_started_again_is_not_known() -> 
     stage.placements["siblings", "b", "k"] = Placement(
         bucket="b", key="k", primaries=NAMES, stand_ins=()
     )
-    assert {state.node for state in await stage.dump()} == {"n1", "n3"}
+    assert {state.node for state in await stage.dump_replicas()} == {"n1", "n3"}
 
 
 async def test_what_a_script_cannot_do_without_a_node_is_no_failure_of_the_lab() -> None:
@@ -223,9 +223,9 @@ async def test_the_last_look_shows_all_who_serve(monkeypatch: pytest.MonkeyPatch
     async def look(nodes: Iterable[str]) -> dict[str, dict[str, float]]:
         if next(looks) == 3:
             cluster.observer.seen["n2"] = figures
-        return await Eyes.figures(cluster.observer, nodes)
+        return await Eyes.read_stats(cluster.observer, nodes)
 
-    monkeypatch.setattr(cluster.observer, "figures", look)
+    monkeypatch.setattr(cluster.observer, "read_stats", look)
     await _last_look(cluster.sampler, NAMES)
     assert [set(sample.nodes) for sample in cluster.sampler.samples] == [
         {"n1", "n3"},

@@ -56,7 +56,7 @@ async def test_a_sample_without_what_links_carried_is_better_than_none(cluster: 
     async def fail():
         raise MeshError("the server does not answer")
 
-    cluster.mesh.link_bytes, cluster._mesh = fail, cluster.mesh
+    cluster.mesh.count_bytes_by_link, cluster._mesh = fail, cluster.mesh
     cluster.count_link_bytes = partial(ProxiedDeployment.count_link_bytes, cluster)
     await cluster.sampler.take_sample()
     assert cluster.sampler.samples[0].link_bytes == {}
@@ -100,7 +100,7 @@ async def test_hints_are_summed_over_nodes_and_only_the_newest_count(cluster: Cl
     hints(cluster, "n3", stored=4, held=4)
     await cluster.sampler.take_sample()
     expected = {"stored": 9, "delivered": 3, "superseded": 1, "expired": 1, "held": 4}
-    assert cluster.sampler.hints() == expected
+    assert cluster.sampler.sum_hint_counters() == expected
 
 
 async def test_hints_of_a_process_that_came_back_are_counted_once(cluster: Cluster) -> None:
@@ -108,11 +108,11 @@ async def test_hints_of_a_process_that_came_back_are_counted_once(cluster: Clust
     await cluster.sampler.take_sample()
     await cluster.nodes["n1"].kill()
     await cluster.sampler.take_sample()
-    assert cluster.sampler.hints()["stored"] == 5
+    assert cluster.sampler.sum_hint_counters()["stored"] == 5
     await cluster.nodes["n1"].start()
     hints(cluster, "n1", delivered=5, held=0)  # the disk still knows of all five
     await cluster.sampler.take_sample()
-    kept = cluster.sampler.hints()
+    kept = cluster.sampler.sum_hint_counters()
     assert (kept["stored"], kept["delivered"], kept["held"]) == (5, 5, 0)
 
 
@@ -122,10 +122,10 @@ async def test_hints_of_a_disk_that_was_lost_are_still_counted(cluster: Cluster)
     cluster.sampler.note_lost_disk("n1")
     hints(cluster, "n1", stored=1, held=1)
     await cluster.sampler.take_sample()
-    kept = cluster.sampler.hints()
+    kept = cluster.sampler.sum_hint_counters()
     assert (kept["stored"], kept["held"]) == (6, 1)
 
 
 def test_where_nobody_looked_there_are_no_hints(cluster: Cluster) -> None:
-    kept = Sampler(cluster.lab, cluster.clock_s).hints()
+    kept = Sampler(cluster.lab, cluster.clock_s).sum_hint_counters()
     assert kept == dict.fromkeys(("stored", "delivered", "superseded", "expired", "held"), 0)

@@ -33,8 +33,8 @@ class Watched(Eyes):
         super().__init__(eyes.seen, eyes.opinions)
         self._changes = iter(changes)
 
-    async def figures(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
-        seen = await super().figures(nodes)
+    async def read_stats(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
+        seen = await super().read_stats(nodes)
         next(self._changes, nothing)(self)
         return seen
 
@@ -134,7 +134,7 @@ async def test_a_node_that_says_late_whom_it_reaches_is_asked_again(
 ) -> None:
     cluster = Cluster()
     opinion = cluster.observer.opinions.pop("n2")
-    up = cluster.observer.up
+    up = cluster.observer.read_members_up
 
     async def said_late(node: str) -> frozenset[str]:
         try:
@@ -143,7 +143,7 @@ async def test_a_node_that_says_late_whom_it_reaches_is_asked_again(
             if node == "n2":
                 cluster.observer.opinions["n2"] = opinion
 
-    monkeypatch.setattr(cluster.observer, "up", said_late)
+    monkeypatch.setattr(cluster.observer, "read_members_up", said_late)
     await cluster.cluster.wait_until_noticed()
     assert cluster.observer.looks == 5
 

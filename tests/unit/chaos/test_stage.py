@@ -130,7 +130,7 @@ async def test_what_a_node_counted_is_looked_at_before_it_goes(cluster: Cluster)
     cluster.observer.seen["n1"]["hints_stored_total"] = 3.0
     async with breaking(stage, "killed"):
         del cluster.observer.seen["n1"]
-        assert cluster.sampler.hints()["stored"] == 3
+        assert cluster.sampler.sum_hint_counters()["stored"] == 3
 
 
 async def test_what_was_counted_on_a_disk_that_is_lost_is_not_forgotten(cluster: Cluster) -> None:
@@ -140,7 +140,7 @@ async def test_what_was_counted_on_a_disk_that_is_lost_is_not_forgotten(cluster:
         pass
     cluster.observer.seen["n1"]["hints_stored_total"] = 1.0
     await cluster.sampler.take_sample()
-    assert cluster.sampler.hints()["stored"] == 4
+    assert cluster.sampler.sum_hint_counters()["stored"] == 4
 
 
 async def test_a_node_that_does_not_come_back_ends_the_run(cluster: Cluster) -> None:
@@ -325,7 +325,7 @@ async def test_no_more_objects_are_watched_than_looks_can_bear(cluster: Cluster)
     stage = cluster.stage()
     await stage.prepare(Steps(keys=50))
     assert len(cluster.sampler.watched) == WATCHED_MAX
-    assert len(await stage.dump()) == 3 * 50
+    assert len(await stage.dump_replicas()) == 3 * 50
 
 
 async def test_a_load_lasts_as_long_as_its_block_and_is_counted(cluster: Cluster) -> None:

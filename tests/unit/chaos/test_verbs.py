@@ -54,7 +54,7 @@ FORMS = [
 @pytest.mark.parametrize(("words", "call", "said"), FORMS)
 def test_a_fault_is_printed_as_it_was_written_and_as_a_call(words, call, said):
     fault = Fault.parse(words)
-    assert (str(fault), fault.call) == (words, call)
+    assert (str(fault), fault.python_call) == (words, call)
     assert said in fault.sentence
 
 
@@ -65,7 +65,7 @@ def test_every_verb_has_an_example_above():
 def test_the_manual_gives_each_verb_with_its_call():
     page = (Path(__file__).parents[3] / "docs/reference/faults.md").read_text().split("##")[0]
     rows = re.findall(r"^\| `(.+?)` \| `(.+?)` \|", page, re.M)
-    assert [Fault.parse(words).call for words, _ in rows] == [call for _, call in rows]
+    assert [Fault.parse(words).python_call for words, _ in rows] == [call for _, call in rows]
     assert {words.split()[0] for words, _ in rows} == set(KINDS)
 
 
@@ -80,7 +80,7 @@ def test_the_manual_gives_each_verb_with_its_call():
     ],
 )
 def test_other_spellings_mean_the_same(loose, words):
-    assert Fault.parse(loose).among(NODES) == Fault.parse(words)
+    assert Fault.parse(loose).resolve_nodes(NODES) == Fault.parse(words)
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ def test_other_spellings_mean_the_same(loose, words):
 )
 def test_a_mistake_is_named(words, named):
     with pytest.raises(SettingError, match=named):
-        Fault.parse(words).among(NODES)
+        Fault.parse(words).resolve_nodes(NODES)
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,7 @@ class Recorder(FaultMethods):
 @pytest.mark.parametrize("words", [words for words, _, _ in FORMS])
 def test_the_printed_call_makes_the_fault(words):
     fault = Fault.parse(words)
-    assert eval(f"fixture.{fault.call}", {"fixture": Recorder()}) == fault
+    assert eval(f"fixture.{fault.python_call}", {"fixture": Recorder()}) == fault
 
 
 WORDS = [*KINDS, *(one.flag for one in OPTIONS.values()), *NODES, "n1,n2", "0", "7", "-1", "stall"]
@@ -152,7 +152,7 @@ WORDS = [*KINDS, *(one.flag for one in OPTIONS.values()), *NODES, "n1,n2", "0", 
 )
 def test_any_words_are_refused_or_are_a_fault_that_reads_back(kind, words):
     try:
-        fault = Fault.parse(" ".join([kind, *words])).among(NODES)
+        fault = Fault.parse(" ".join([kind, *words])).resolve_nodes(NODES)
     except SettingError:
         return
     faults = ActiveFaults()

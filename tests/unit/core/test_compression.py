@@ -10,7 +10,7 @@ import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.core import codec
 from dynamo.core.codec import decode_value, encode_siblings, encode_value, uncompressed_bytes
 from dynamo.core.compression import BODY_BYTES_MAX, BODY_BYTES_MIN, COMPRESSION_RATIO_MAX
@@ -73,7 +73,7 @@ def test_new_times_change_nothing_else(value, compress, now_ms, at_ms):
         (bytes(BODY_BYTES_MAX), True),
         (bytes(BODY_BYTES_MAX + 1), False),
         (random.Random(0).randbytes(2000), False),
-        (incompressible(200_000).encode(), False),
+        (make_incompressible_text(200_000).encode(), False),
     ],
     ids=range(6),
 )

@@ -76,7 +76,7 @@ class Deployment(ABC):
 
     async def has_converged(self, nodes: Sequence[str]) -> bool:
         """Whether the servers agree again. Of the `nodes`, only these are asked."""
-        return await self.observer.all_equal(nodes)
+        return await self.observer.are_replicas_equal(nodes)
 
     async def read_every_key(
         self,
@@ -98,7 +98,7 @@ class Deployment(ABC):
         return False
 
     async def count_link_bytes(self) -> Mapping[str, int]:
-        """As `Mesh.link_bytes`; empty if that is not known."""
+        """As `Mesh.count_bytes_by_link`; empty if that is not known."""
         return {}
 
 
@@ -118,7 +118,7 @@ class ProxiedDeployment(Deployment):
         self._wiring = wiring
 
     @classmethod
-    def require(cls, wiring: ClusterOverrides) -> None:
+    def require_runnable(cls, wiring: ClusterOverrides) -> None:
         """Raise `SettingError` if it cannot run here, or not with this wiring."""
 
     async def _start_proxies(
@@ -137,6 +137,6 @@ class ProxiedDeployment(Deployment):
 
     async def count_link_bytes(self) -> Mapping[str, int]:
         try:
-            return await self._mesh.link_bytes()
+            return await self._mesh.count_bytes_by_link()
         except MeshError:
             return {}  # a sample without them is better than none

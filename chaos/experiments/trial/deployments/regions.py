@@ -44,7 +44,7 @@ class LinkedRegions(DynamoNodes):
         }
 
     @classmethod
-    def require(cls, wiring: ClusterOverrides) -> None:
+    def require_runnable(cls, wiring: ClusterOverrides) -> None:
         if wiring.secure:
             raise SettingError("the lab runs regions only without --secure")
 

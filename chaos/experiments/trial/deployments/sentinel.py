@@ -99,7 +99,7 @@ class RedisWithSentinel(ProxiedDeployment):
     """The plan's `node` has the servers' settings, and its parameter `wait` the clients' WAIT."""
 
     @classmethod
-    def require(cls, wiring: ClusterOverrides) -> None:
+    def require_runnable(cls, wiring: ClusterOverrides) -> None:
         find_server_program()
 
     async def start(self, cleanup: AsyncExitStack) -> None:

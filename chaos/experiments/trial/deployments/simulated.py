@@ -119,8 +119,8 @@ class _Observer(Observer):
         super().__init__({name: url(name) for name in world.machines})
         self._machines = world.machines
 
-    async def figures(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
-        found = await super().figures(nodes)
+    async def read_stats(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
+        found = await super().read_stats(nodes)
         for node, figures in found.items():
             figures["os_pid"] = self._machines[NodeId(node)].starts
             figures.pop("memory_total", None)

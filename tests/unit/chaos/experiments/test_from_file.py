@@ -161,7 +161,7 @@ def test_every_workload_can_be_made_in_each_mode_that_it_allows(read, workload):
         quorum = f'r = 2, w = 2, sloppy = false, conflicts = "{conflicts}"'
         text = f'faults = {{ fault = "kill n1" }}\nquorums = {{ {quorum} }}\n'
         [load] = plan_of(read(f'{text}load = {{ workload = "{workload}", keys = 7 }}')).load
-        assert (len(load.make().keys), load.mode.conflicts) == (7, conflicts)
+        assert (len(load.make_workload().keys), load.mode.conflicts) == (7, conflicts)
 
 
 def test_a_file_gives_settings_clients_triggers_and_a_change_of_the_members(read):

@@ -14,7 +14,7 @@ from chaos.checkers.findings import (
     StalenessCurve,
     StalenessPoint,
     Table,
-    observe,
+    make_observation,
 )
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
@@ -216,7 +216,7 @@ def _findings(trials: Sequence[str], verdict: Verdict) -> Findings:
     rng = random.Random(3)
     return Findings(
         observations=(
-            observe(
+            make_observation(
                 "strict 2/2 answered 40.6 % on side A and 60.8 % on side B, sloppy 2/2 all;"
                 " 0 of 2,911 acknowledged writes were lost, and replicas were alike after 2.2 s."
             ),

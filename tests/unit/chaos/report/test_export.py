@@ -6,7 +6,7 @@ from xml.etree import ElementTree
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Availability, Findings, Judgement, Measurement, observe
+from chaos.checkers.findings import Availability, Findings, Judgement, Measurement, make_observation
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict
 from chaos.report.export import encode_junit, encode_summary
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
@@ -35,7 +35,7 @@ def judged(verdict: Verdict, *rules: RuleOutcome, measured: float = 41.0) -> Jud
         ),
     )
     findings = Findings(
-        observations=(observe("So it was."),),
+        observations=(make_observation("So it was."),),
         rules=rules,
         measurements=figures,
         availability=shares,

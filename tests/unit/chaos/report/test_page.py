@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Anomalies, Findings, Judgement, observe
+from chaos.checkers.findings import Anomalies, Findings, Judgement, make_observation
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Operation, Recording, Trial, TrialHead
 from chaos.errors import RecordingError
@@ -46,7 +46,7 @@ def page_alone(
 def nothing_found(recording: Recording, verdict: Verdict) -> Judgement:
     judgement = judgement_of(recording, verdict)
     return msgspec.structs.replace(
-        judgement, findings=Findings(observations=(observe("The lab broke down."),))
+        judgement, findings=Findings(observations=(make_observation("The lab broke down."),))
     )
 
 
@@ -168,7 +168,7 @@ def test_what_broke_comes_first_and_a_rule_of_many_trials_comes_once() -> None:
         RuleOutcome(rule="kept", verdict=Verdict.PASS, remark="All 4 there.", trial="refuse"),
         RuleOutcome(rule="kept", verdict=Verdict.FAIL, remark="#7 is gone.", trial="drop"),
     )
-    findings = Findings(observations=(observe("One is gone."),), rules=outcomes)
+    findings = Findings(observations=(make_observation("One is gone."),), rules=outcomes)
     judgement = msgspec.structs.replace(
         judgement_of(recording, Verdict.FAIL), findings=findings, trials=("refuse", "drop")
     )
@@ -191,7 +191,7 @@ def test_what_came_over_the_wire_is_shown_and_not_obeyed(tmp_path: Path) -> None
     judgement = judgement_of(recording)
     [shown] = judgement.findings.lanes
     shown = msgspec.structs.replace(shown, title=RAW, operations=tuple(range(20)), highlight=(3,))
-    found = Findings(observations=(observe("{raw}", raw=RAW),), lanes=(shown,))
+    found = Findings(observations=(make_observation("{raw}", raw=RAW),), lanes=(shown,))
     judgement = msgspec.structs.replace(judgement, findings=found, hypothesis=RAW)
     page = build_report(recording, judgement, tmp_path, notes).read_text()
     assert "script" not in tags_of(page).names

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.findings import Measurement, collect_findings, observe
+from chaos.checkers.findings import Measurement, collect_findings, make_observation
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
@@ -51,7 +51,7 @@ def test_an_outcome_is_told_with_its_cases_numbers_breaches_and_doubts(outcome, 
 def test_a_template_is_filled_with_measurements_and_values_in_their_units():
     template = "{node} took {took_ms} for {reads:read}, and lost {lost_percent:with}."
     values = {"node": "{n1}", "reads": 1, "lost_percent": {"R=1": 2.5, "R=2": 0}}
-    found = collect_findings([Measurement("took_ms", 12.34), observe(template, **values)])
+    found = collect_findings([Measurement("took_ms", 12.34), make_observation(template, **values)])
     assert (
         describe_findings(found)
         == "{n1} took 12.3 ms for 1 read, and lost 2.5 % with R=1 and 0 % with R=2."

@@ -32,7 +32,7 @@ def test_every_drawn_case_can_be_made_and_replayed(nodes):
     assert {fault.fault.kind for one in cases for fault in one.faults} == {*KINDS}
     for one in cases:
         assert parse_replay(f"{one} #00ff") == (one, "00ff")
-        assert all(fault.fault.among(nodes) == fault.fault for fault in one.faults)
+        assert all(fault.fault.resolve_nodes(nodes) == fault.fault for fault in one.faults)
 
 
 def test_faults_are_aimed_at_the_requests():
@@ -78,7 +78,9 @@ def test_shrinking_keeps_two_faults_that_only_fail_together():
     ],
 )
 def test_a_request_meets_a_fault_of_its_time_and_its_nodes(fault, sent_s, meets):
-    assert FaultInterval(Fault.parse(fault), 1.0, 2.0).meets(request(sent_s=sent_s)) is meets
+    assert (
+        FaultInterval(Fault.parse(fault), 1.0, 2.0).affects_request(request(sent_s=sent_s)) is meets
+    )
 
 
 @pytest.mark.parametrize(

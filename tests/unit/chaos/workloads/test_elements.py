@@ -119,7 +119,7 @@ def test_a_set_that_keeps_all_has_lost_nothing() -> None:
     last = story.write("1 2", based_on=read)
     outcome = set_outcome(story.operations, [last])
     assert outcome.acknowledged == outcome.survivors == outcome.sent == {"1", "2"}
-    assert not outcome.lost | outcome.unacknowledged
+    assert not outcome.lost | outcome.present_unacknowledged
     assert outcome.losses == ()
     assert outcome.lost_percent == 0.0
 
@@ -152,7 +152,7 @@ def test_what_nobody_was_told_of_is_neither_lost_nor_acknowledged() -> None:
     story.write("3", outcome=FAIL)
     outcome = set_outcome(story.operations, [unknown])
     assert outcome.sent == {"1", "2", "3"}
-    assert outcome.unacknowledged == {"2"}
+    assert outcome.present_unacknowledged == {"2"}
     assert not outcome.acknowledged | outcome.lost
     assert outcome.lost_percent == 0.0
 
@@ -164,7 +164,7 @@ def test_an_element_is_its_first_writers_and_not_those_who_carry_it_on() -> None
     last = story.write("1 2", based_on=read)
     outcome = set_outcome(story.operations, [last])
     assert outcome.acknowledged == {"2"}
-    assert outcome.unacknowledged == {"1"}
+    assert outcome.present_unacknowledged == {"1"}
 
 
 def test_a_set_to_which_nothing_was_added_is_empty() -> None:

@@ -82,7 +82,7 @@ async def test_each_write_is_looked_at_once_at_each_time_and_elsewhere(
     await looks.prepare(clients)
     looks.set_placements(placed(looks.bucket, dict.fromkeys(looks.keys, NODES[:3])))
     for _ in range(4):
-        await looks.run_step(clients["w"].lane(3), Random(1), 0.0)
+        await looks.run_step(clients["w"].copy_for_lane(3), Random(1), 0.0)
     writes, reads = of(history, Action.PUT), of(history, Action.GET)
     assert [(write.key, write.node) for write in writes] == 2 * [("k0", "n1"), ("k1", "n2")]
     assert all(write.based_on is not None for write in writes)

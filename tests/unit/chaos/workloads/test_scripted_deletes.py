@@ -9,7 +9,7 @@ from aiohttp import web
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
-from chaos.checkers.recordings.values import named
+from chaos.checkers.recordings.values import parse_value_name
 from chaos.errors import ClusterError
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.cold_data import ColdData
@@ -85,7 +85,7 @@ async def test_an_archive_holds_values_of_a_size_and_replaces_few(
     puts = [o for o in history.operations() if o.action is Action.PUT]
     assert [put.key for put in puts[-2:]] == ["k1", "k3"]
     assert all(put.based_on is not None for put in puts[-2:])
-    values = [named(put.written or "") for put in puts]
+    values = [parse_value_name(put.written or "") for put in puts]
     assert {len(value.payload) for value in values if value} == {100}
     assert store.siblings == 1
 

@@ -174,7 +174,7 @@ async def test_lanes_share_what_their_client_knows(
     registers = Registers(MODE, keys=1, read_fraction=0.0)
     await registers.prepare(clients)
     for number in (1, 2):
-        await registers.run_step(clients["a1"].lane(number), Random(1), 0.0)
+        await registers.run_step(clients["a1"].copy_for_lane(number), Random(1), 0.0)
     assert [op.based_on for op in history.operations()] == [None, 0, 1]
 
 
@@ -280,8 +280,10 @@ async def test_blind_writes_are_settled_before_they_pile_up(
 
 def test_the_long_lists_of_many_keys_have_more_than_a_page_in_one_partition():
     [plan] = index.find_experiments("many-keys")[0].plan_trials(["drop"], 1)
-    [flow] = [flow for flow in plan.load if isinstance(flow.make(), LongKeyLists)]
+    [flow] = [flow for flow in plan.load if isinstance(flow.make_workload(), LongKeyLists)]
     ring = Ring(PARTITIONS)
-    keys = {encode_key(Key(*map(str.encode, place))) for place in flow.make().object_keys()}
+    keys = {
+        encode_key(Key(*map(str.encode, place))) for place in flow.make_workload().object_keys()
+    }
     assert len({ring.partition_of(key) for key in keys}) == 1
     assert len(keys) > 1.1 * PAGE_KEYS  # clients delete some

@@ -10,7 +10,7 @@ from prometheus_client.openmetrics.parser import (
 )
 from prometheus_client.parser import text_string_to_metric_families as text_families
 
-from chaos.checkers.recordings.values import incompressible
+from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.core.metrics import Count, Gauge, Histogram, HistogramBuckets
 from dynamo.core.reports.verdict import judge
 from dynamo.http.resources.metrics import MetricsHandler
@@ -78,7 +78,7 @@ async def test_size_members_versions_and_verdict_can_be_alerted_on(node, talk):
 
     before = await gauges()
     assert (before["dynamo_members_down"], before["dynamo_store_free_bytes"] > 0) == (0, True)
-    await talk.put("/buckets/b/keys/k", incompressible(5000).encode())
+    await talk.put("/buckets/b/keys/k", make_incompressible_text(5000).encode())
     add_members(node, n2=(0,))
     after = await gauges()
     assert after["dynamo_store_bytes"] >= before["dynamo_store_bytes"] + 5000

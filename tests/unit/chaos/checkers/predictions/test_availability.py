@@ -10,9 +10,9 @@ from chaos.checkers.predictions.availability import (
     can_be_answered,
     count_targets,
     predicted_percent,
-    reach_except,
-    reach_in_trial,
-    reach_without_nodes,
+    reachability_except,
+    reachability_in_trial,
+    reachability_without_nodes,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
@@ -115,29 +115,29 @@ def test_stand_ins_alone_meet_a_sloppy_quorum_and_no_strict_one() -> None:
 def test_no_more_nodes_are_asked_than_there_are_replicas() -> None:
     mode = ConsistencyMode(r=3, w=3, sloppy=True, n=2)
     primary = Placement(bucket="b", key="k", primaries=("n1", "n2"), stand_ins=("n3", "n4"))
-    assert not can_be_answered(primary, mode, WRITE, "n1", reach_without_nodes(()))
-    assert not can_be_answered(primary, mode, READ, "n1", reach_without_nodes(()))
+    assert not can_be_answered(primary, mode, WRITE, "n1", reachability_without_nodes(()))
+    assert not can_be_answered(primary, mode, READ, "n1", reachability_without_nodes(()))
 
 
 def test_a_write_is_handed_on_until_a_primary_reaches_enough() -> None:
-    alone = reach_except({("n1", node) for node in ("n2", "n3", "n4", "n5")})
+    alone = reachability_except({("n1", node) for node in ("n2", "n3", "n4", "n5")})
     assert _answers(STRICT, WRITE, alone) == "n2 n3 n4 n5"
     assert _answers(STRICT, READ, alone) == "n2 n3 n4 n5"
-    deaf = reach_except({(node, "n1") for node in ("n2", "n3", "n4", "n5")})
+    deaf = reachability_except({(node, "n1") for node in ("n2", "n3", "n4", "n5")})
     assert _answers(STRICT, WRITE, deaf) == "n1 n2 n3 n4 n5"
 
 
 def test_a_partial_cut_takes_from_each_coordinator_what_it_does_not_reach() -> None:
-    reaches = reach_except({("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1")})
+    reaches = reachability_except({("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1")})
     assert _answers(STRICT, READ, reaches) == "n2 n3 n4 n5"
     assert _answers(STRICT, WRITE, reaches) == "n2 n3 n4 n5"
     assert _answers(SLOPPY, WRITE, reaches) == "n1 n2 n3 n4 n5"
 
 
 def test_dead_nodes_answer_nothing_and_are_not_asked() -> None:
-    assert _answers(STRICT, WRITE, reach_without_nodes({"n1"})) == "n2 n3 n4 n5"
-    assert _answers(STRICT, READ, reach_without_nodes({"n1", "n2"})) == ""
-    assert _answers(SLOPPY, READ, reach_without_nodes({"n1", "n2"})) == "n3 n4 n5"
+    assert _answers(STRICT, WRITE, reachability_without_nodes({"n1"})) == "n2 n3 n4 n5"
+    assert _answers(STRICT, READ, reachability_without_nodes({"n1", "n2"})) == ""
+    assert _answers(SLOPPY, READ, reachability_without_nodes({"n1", "n2"})) == "n3 n4 n5"
 
 
 def test_objects_weigh_as_often_as_they_were_asked_for() -> None:
@@ -163,7 +163,7 @@ def apart(kind: CutKind, ways: frozenset[Direction], **down: str) -> set[tuple[s
     """Who does not reach whom, of all nodes."""
     faults = [fault("cut", 10.0, 20.0, *map(str, ways))]
     faults += [fault(what, 10.0, 20.0, node) for what, node in down.items()]
-    reaches = reach_in_trial(Told(head={"cut": kind.value, "faults": tuple(faults)}).trial())
+    reaches = reachability_in_trial(Told(head={"cut": kind.value, "faults": tuple(faults)}).trial())
     return {(a, b) for a in NODES for b in NODES if not reaches(a, b)}
 
 

@@ -53,7 +53,7 @@ def _wars(r: int, w: int) -> VisibilityCurve:
 def test_the_model_agrees_with_the_known_table(r: int, w: int, chances: tuple[float, ...]) -> None:
     curve = _wars(r, w)
     for after_ms, chance in zip((0, 5, 10, 50), chances, strict=True):
-        assert curve.chance(after_ms * MS) == pytest.approx(chance, abs=0.01)
+        assert curve.consistent_read_chance(after_ms * MS) == pytest.approx(chance, abs=0.01)
 
 
 def test_one_replica_read_at_once_is_as_consistent_as_its_delay_says() -> None:
@@ -64,14 +64,14 @@ def test_one_replica_read_at_once_is_as_consistent_as_its_delay_says() -> None:
     for after_ms in (0, 5, 20):
         expected = 1 - exp(-after_ms / 10)
         error = 4 * max(sqrt(expected * (1 - expected) / curve.trials), 0.002)
-        assert curve.chance(after_ms * MS) == pytest.approx(expected, abs=error)
+        assert curve.consistent_read_chance(after_ms * MS) == pytest.approx(expected, abs=error)
 
 
 def test_the_same_node_writes_and_reads_without_delay() -> None:
     slow = _exponential(10 * MS, 3)
     writing = WriteDelays(outward_s=(NO_TIME, slow, slow), return_s=(NO_TIME, slow, slow), w=1)
     reading = ReadDelays(outward_s=(NO_TIME, slow, slow), return_s=(NO_TIME, slow, slow), r=1)
-    assert simulate_visibility(writing, reading, _rng()).chance(0) == 1
+    assert simulate_visibility(writing, reading, _rng()).consistent_read_chance(0) == 1
 
 
 def test_the_way_of_answer_and_question_is_time_gained() -> None:
@@ -83,10 +83,13 @@ def test_the_way_of_answer_and_question_is_time_gained() -> None:
         outward_s=(slow, NO_TIME), return_s=(slow, NO_TIME), r=1, from_client_s=np.full(1, 2 * MS)
     )
     curve = simulate_visibility(writing, reading, _rng(), trials=10)
-    assert curve.chance(6.9 * MS) == 0
-    assert curve.chance(7.1 * MS) == 1
+    assert curve.consistent_read_chance(6.9 * MS) == 0
+    assert curve.consistent_read_chance(7.1 * MS) == 1
 
 
 def test_the_same_seed_gives_the_same_curve() -> None:
     one, other = _wars(1, 1), _wars(1, 1)
-    assert all(one.chance(ms * MS) == other.chance(ms * MS) for ms in range(50))
+    assert all(
+        one.consistent_read_chance(ms * MS) == other.consistent_read_chance(ms * MS)
+        for ms in range(50)
+    )

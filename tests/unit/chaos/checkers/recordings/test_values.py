@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.checkers.recordings.values import SEPARATOR, TaggedValue, named, text_of
+from chaos.checkers.recordings.values import SEPARATOR, TaggedValue, parse_value_name, text_of
 
 LONG = TaggedValue(key="k1", client="a1", number=7, filler_bytes=40_000)
 OTHER = TaggedValue(key="k1", client="a1", number=8, filler_bytes=40_000)
@@ -18,14 +18,14 @@ def test_a_value_says_where_it_belongs_and_who_wrote_it(
     value = TaggedValue(
         key=key, client=client, number=number, payload=payload, filler_bytes=filler_bytes
     )
-    assert named(str(value)) == value
+    assert parse_value_name(str(value)) == value
     assert text_of(value.body) == str(value)
     assert len(value.body) >= filler_bytes
 
 
 def test_values_of_older_recordings_are_understood() -> None:
     old = "k1|a1|7|3,4|eb21054e"
-    assert named(old) == TaggedValue(key="k1", client="a1", number=7, payload="3,4")
+    assert parse_value_name(old) == TaggedValue(key="k1", client="a1", number=7, payload="3,4")
     assert text_of(old.encode()) == old
 
 
@@ -34,13 +34,13 @@ def test_a_value_that_is_not_whole_is_none(data: st.DataObject) -> None:
     text = str(TaggedValue(key="k1", client="a1", number=7, payload="3,4"))
     at = data.draw(st.integers(0, len(text) - 1))
     other = data.draw(st.characters(codec="ascii").filter(lambda letter: letter != text[at]))
-    assert named(text[:at] + other + text[at + 1 :]) is None
-    assert named(text[:at]) is None
+    assert parse_value_name(text[:at] + other + text[at + 1 :]) is None
+    assert parse_value_name(text[:at]) is None
 
 
 def test_texts_that_nobody_here_wrote_are_none() -> None:
     for text in ("", "hello", "a|b|c|d|e", "k|c|1||zzzzzzzz", "||||"):
-        assert named(text) is None
+        assert parse_value_name(text) is None
 
 
 def block(value: TaggedValue, number: int) -> bytes:
@@ -68,7 +68,7 @@ DAMAGED = {
 def test_a_long_value_that_is_not_as_it_was_written_is_no_value(damage: str) -> None:
     assert DAMAGED[damage] != LONG.body
     text = text_of(DAMAGED[damage])
-    assert named(text) is None
+    assert parse_value_name(text) is None
     assert len(text) < 1000
 
 

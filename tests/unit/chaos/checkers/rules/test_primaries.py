@@ -45,4 +45,4 @@ def test_the_rule_is_checked_where_a_mode_asks_for_primaries(mode, applies):
 
 @pytest.mark.parametrize(("pr", "pw", "overlaps"), [(2, 2, True), (1, 2, False), (0, 3, False)])
 def test_sloppy_quorums_overlap_by_their_primaries(pr, pw, overlaps):
-    assert ConsistencyMode(r=2, w=3, sloppy=True, pr=pr, pw=pw).overlaps is overlaps
+    assert ConsistencyMode(r=2, w=3, sloppy=True, pr=pr, pw=pw).has_overlapping_quorums is overlaps

@@ -124,7 +124,7 @@ def test_the_matrix_is_every_mode_under_every_fault() -> None:
 def test_all_rows_have_their_keys_in_the_same_partitions_which_the_seed_draws() -> None:
     def partitions(seed):
         [plan] = Matrix(["split"], calm=False).plan_trials(("drop",), seed)
-        made = [flow.make() for flow in plan.load]
+        made = [flow.make_workload() for flow in plan.load]
         return {tuple(one.hash_of(key) >> 58 for key in one.keys) for one in made}
 
     assert sorted(map(len, partitions(1))) == [16, 32]
@@ -161,7 +161,7 @@ def test_the_matrix_concludes_from_the_trials_that_there_are() -> None:
 
 def test_rounds_have_other_keys_and_narrow_the_intervals():
     first, second = Matrix(["split"], calm=False, rounds=2).plan_trials(["drop"], 1)
-    assert first.load[0].make().keys != second.load[0].make().keys
+    assert first.load[0].make_workload().keys != second.load[0].make_workload().keys
     [one], [four] = (measure_costs([registers(SLOPPY, stale=False)] * n, "split") for n in (1, 4))
     assert (four.requests, four.keys) == (4 * one.requests, 4 * one.keys)
     assert four.stale_interval[1] < one.stale_interval[1]

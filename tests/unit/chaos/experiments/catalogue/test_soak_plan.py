@@ -95,7 +95,7 @@ def test_every_cut_and_disturbance_can_be_made(seed: int) -> None:
 def test_every_round_keeps_siblings_somewhere_and_asks_each_thing_once(seed: int) -> None:
     for drawn in draw_rounds(seed, 60, CLIENTS):
         assert any(flow.mode.conflicts is Conflicts.SIBLINGS for flow in drawn.load)
-        whats = [flow.make().bucket for flow in drawn.load]
+        whats = [flow.make_workload().bucket for flow in drawn.load]
         assert len(set(whats)) == len(whats)
         assert all(flow.rate_hz > 0 for flow in drawn.load)
         assert sum(flow.rate_hz for flow in drawn.load) < 160
@@ -125,7 +125,9 @@ def test_in_time_everything_is_drawn() -> None:
     assert {flow.workload for flow in flows} == {
         each.workload for each in (*WORKLOADS.values(), *features)
     } | {WriteOnce}
-    assert {flow.make().bucket for flow in features} <= {flow.make().bucket for flow in flows}
+    assert {flow.make_workload().bucket for flow in features} <= {
+        flow.make_workload().bucket for flow in flows
+    }
     assert any(each.fault.kind == "pause" and each.lasts_s < 1 for each in faults)
 
 

@@ -5,7 +5,7 @@ import pytest
 
 from chaos.checkers.findings import Availability
 from chaos.checkers.outcomes import RuleOutcome, Verdict
-from chaos.checkers.predictions.availability import reach_except
+from chaos.checkers.predictions.availability import reachability_except
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S
@@ -98,7 +98,7 @@ def test_roaming_clients_are_a_side_of_their_own() -> None:
 def test_who_reached_whom_may_be_told() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN)
-    lonely = reach_except({("n1", other) for other in ("n2", "n3", "n4", "n5")})
+    lonely = reachability_except({("n1", other) for other in ("n2", "n3", "n4", "n5")})
     [row] = measure_availability([cut.trial()], lonely)
     assert row.predicted == 0.0
 

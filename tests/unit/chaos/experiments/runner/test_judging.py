@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Availability, Findings, Judgement, Measurement, observe
+from chaos.checkers.findings import Availability, Findings, Judgement, Measurement, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, verdict_of_run
 from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
 from chaos.checkers.rules import health, lost_writes
@@ -78,7 +78,7 @@ def judged(
     rules: Sequence[RuleOutcome] = (),
 ) -> Judgement:
     findings = Findings(
-        observations=(observe("It was seen."),),
+        observations=(make_observation("It was seen."),),
         measurements=tuple(figures),
         availability=tuple(rows),
         rules=tuple(rules),

@@ -11,7 +11,7 @@ from aiohttp.test_utils import unused_port
 
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
-from chaos.checkers.recordings.values import named
+from chaos.checkers.recordings.values import parse_value_name
 from chaos.workloads.clients.lab_client import NEVER_RETURNED, LabClient, Reply, RequestLog, Target
 from dynamo.errors import BadRequest
 from tests.unit.chaos.little_store import Answer, LittleStore, little_store
@@ -69,7 +69,7 @@ async def test_a_write_names_itself_and_a_read_shows_it(client: LabClient) -> No
     read = await get(client)
     first, second = client.history.operations()
     assert first.written is not None
-    value = named(first.written)
+    value = parse_value_name(first.written)
     assert value is not None
     assert (value.key, value.client, value.number, value.payload) == ("k", "c1", 1, "7")
     assert (written.shown, first.shown, first.status) == (None, None, 204)
@@ -97,7 +97,7 @@ async def test_a_long_value_that_was_cut_is_shown_as_what_nobody_wrote(
     await client.put(Target(STRICT, "work", "b", "k", "n1"), filler_bytes=100_000)
     reply = await get(client)
     assert reply.shown is not None
-    assert named(reply.shown[0]) is None
+    assert parse_value_name(reply.shown[0]) is None
     assert len(reply.shown[0]) < 200
 
 
@@ -301,7 +301,7 @@ async def test_what_never_returned_is_unknown(client: LabClient, store: LittleSt
     store.instead = is_silent
     asking = asyncio.create_task(put(client))
     await reached.wait()
-    assert client.history.under_way == 1
+    assert client.history.count_in_flight == 1
     asking.cancel()
     with pytest.raises(asyncio.CancelledError):
         await asking
@@ -330,10 +330,10 @@ async def test_operations_are_numbered_as_they_are_invoked_and_timed_by_one_cloc
 async def test_lanes_of_a_client_have_names_of_their_own_and_its_connections(
     client: LabClient,
 ) -> None:
-    lane = client.lane(2)
+    lane = client.copy_for_lane(2)
     assert (lane.name, lane.base, lane.side, lane.nodes) == ("c1.2", "c1", "A", ("n1",))
     await put(lane)
     await put(client)
     await put(lane)
-    texts = [named(operation.written or "") for operation in client.history.operations()]
+    texts = [parse_value_name(operation.written or "") for operation in client.history.operations()]
     assert [(t.client, t.number) for t in texts if t] == [("c1.2", 1), ("c1", 1), ("c1.2", 2)]
