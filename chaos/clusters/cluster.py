@@ -23,7 +23,7 @@ from chaos.clusters.local.waiting import wait_until
 from chaos.errors import ClusterError, NodeLost, SettingError
 from chaos.faults.active import ActiveFaults
 from chaos.faults.fault import Fault
-from chaos.faults.kinds import FaultScope
+from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import LinkEffect, all_links
 from dynamo.errors import DynamoError
 from dynamo.local.server_process import ProcessState
@@ -60,6 +60,7 @@ class Cluster(ABC):
         self._clock_s = clock_s
         self._applied: dict[str, NodeFaults] = {}
         self._requested: dict[str, NodeFaults] = {}
+        self._wiped = set[str]()  # and not seen to serve since
         self._node_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
     def begin(self, fault: Fault, key: object = None) -> None:
@@ -102,7 +103,8 @@ class Cluster(ABC):
         """
         from_s = self._clock_s()
         wanted = {node: self.faults.faults_of_node(node) for node in self.nodes}
-        changed = [n for n in wanted if n in also or wanted[n] != self._requested.get(n, {})]
+        due = {*also, *(n for n in self._wiped if self.state_of(n) is ProcessState.STARTING)}
+        changed = [n for n in wanted if n in due or wanted[n] != self._requested.get(n, {})]
         self._requested = dict(wanted)
         link_bounds = await self._apply_to_links()
         if not changed:
@@ -133,10 +135,13 @@ class Cluster(ABC):
                 await self._kill(node, loses_power="power-cut" in wanted.keys() - before.keys())
             if "wipe" in wanted.keys() - before.keys():
                 await self._wipe(node)
+                self._wiped.add(node)
             if (clock := wanted.get("clock")) != before.get("clock"):
                 await self._set_clock(node, clock.offset_s if clock else 0.0)
             if not _are_deadly(wanted):
-                await self._start(node)
+                await self._start(node, waits=(can_serve := self._can_serve(node)))
+                if can_serve:
+                    self._wiped.discard(node)
                 self._set_disk(node, wanted)
                 self._set_paused(node, is_paused="pause" in wanted)
             if "fill-disk" in before.keys() - wanted.keys():
@@ -151,10 +156,30 @@ class Cluster(ABC):
         await self._kill(node, loses_power=False)
         await self._restore_snapshot(node)
         with suppress(NodeLost):
-            await self._start(node)
-        self.counts[OLD_DISKS_REFUSED] += await wait_until(has_exited, within_s=_REFUSAL_S_MAX)
+            await self._start(node, waits=True)
+        if self._reachable_peers(node):  # only a peer can tell it that its disk is old
+            self.counts[OLD_DISKS_REFUSED] += await wait_until(has_exited, within_s=_REFUSAL_S_MAX)
         await self._kill(node, loses_power=False)
         await self._wipe(node)
+        self._wiped.add(node)
+
+    def _can_serve(self, node: str) -> bool:
+        """A wiped node joins through a peer that has its disk, or founds the cluster with all."""
+        if node not in self._wiped:
+            return True
+        peers = self._reachable_peers(node)
+        return bool(peers - self._wiped) or len(peers) == len(self.nodes) - 1
+
+    def _reachable_peers(self, node: str) -> set[str]:
+        """The other nodes that the active faults let answer it."""
+        unanswered = self.state().unanswered_pairs
+        return {
+            other
+            for other in self.nodes
+            if other != node
+            and (node, other) not in unanswered
+            and not self.faults.faults_of_node(other).keys() & kinds_in(FaultScope.PROCESS)
+        }
 
     # -- waits; each raises `ClusterError` after `wait_s_max` --------------------------------------
 
@@ -169,7 +194,7 @@ class Cluster(ABC):
         async def why_unnoticed() -> str:
             state = self.state()
             for node, shown in state.nodes.items():
-                if shown.state == ProcessState.STARTING:
+                if shown.state == ProcessState.STARTING and self._can_serve(node):
                     return f"{node} is still starting"
             for node in state.serving:
                 up = await self._ask_peers_up(node)
@@ -240,8 +265,8 @@ class Cluster(ABC):
         """Give the links this effect, and no other. `dead` nodes refuse clients' connections."""
 
     @abstractmethod
-    async def _start(self, node: str) -> None:
-        """Start the node unless it runs, and wait until it serves. Raises `NodeLost`."""
+    async def _start(self, node: str, *, waits: bool) -> None:
+        """Start the node unless it runs; with `waits`, wait until it serves. Raises `NodeLost`."""
 
     @abstractmethod
     async def _kill(self, node: str, *, loses_power: bool) -> None:

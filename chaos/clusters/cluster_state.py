@@ -119,12 +119,19 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         down = _grouped((node.state, name) for name, node in self.nodes.items())
         down.pop("serving", None)
         both = [(a, b) for a, b in self.cuts if (b, a) in self.cuts]
-        slow = _grouped((f"{delay_ms} ms", (a, b)) for a, b, delay_ms in self.delays)
+        slow = _grouped(
+            ((ms, "between {} and {}" if (b, a, ms) in self.delays else "from {} to {}"), (a, b))
+            for a, b, ms in self.delays
+        )
         return [
             *(f"{','.join(names)} {state}" for state, names in down.items()),
             *(f"{a} cut off from {b}" for a, b in _group_pairs(both)),
             *(f"{a} cannot send to {b}" for a, b in _group_pairs(set(self.cuts) - set(both))),
-            *(f"{ms} between {a} and {b}" for ms in slow for a, b in _group_pairs(slow[ms])),
+            *(
+                f"{ms} ms {words.format(*groups)}"
+                for (ms, words), pairs in slow.items()
+                for groups in _group_pairs(pairs)
+            ),
             *self.others,
         ]
 

@@ -18,6 +18,8 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final, Self
 
+from msgspec import structs
+
 from chaos.clusters.cluster_state import ClusterState
 from chaos.clusters.local.ports import HOST, free_base_port
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
@@ -146,6 +148,12 @@ class ClusterControl:
         """One line that lists the active faults, and says where quorums can still be reached."""
         await self._require_proxies()
         state = self.show()
+        refilling = await self.observer.find_refilling_nodes(state.serving)
+        state = structs.replace(
+            state,
+            others=[*state.others, *(f"{node} is being refilled" for node in refilling)],
+            bad_disks=[*state.bad_disks, *refilling],
+        )
         faults = "; ".join(state.describe_faults()) or "All nodes reach each other"
         if not state.serving:
             return f"{faults}. No node serves."

@@ -190,6 +190,11 @@ class Observer:
         found = await self._of_each(nodes, lambda node: self._local(node, place))
         return {node: (bool(one["digest"]), bool(one["hints"])) for node, one in found.items()}
 
+    async def find_refilling_nodes(self, nodes: Sequence[str]) -> list[str]:
+        """The nodes that lost their disk, and do not count in reads until they have their data."""
+        figures = await self.read_stats(nodes)
+        return [node for node, of in figures.items() if of.get("refill_nodes_left")]
+
     async def are_replicas_equal(self, nodes: Sequence[str]) -> bool:
         """Whether no hint or orphan is kept, and the hash trees of all replicas are equal."""
         figures = await self.read_stats(nodes)

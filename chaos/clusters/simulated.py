@@ -97,13 +97,14 @@ class SimulatedCluster(Cluster):
         each = (toxic.attributes for toxic in delays)
         return sum(one["latency"] + draw(-one["jitter"], one["jitter"]) for one in each) / 1000
 
-    async def _start(self, node: str) -> None:
+    async def _start(self, node: str, *, waits: bool) -> None:
         if self.state_of(node) not in (ProcessState.STOPPED, ProcessState.DIED):
             return
         await self._kill(node, loses_power=False)
         await self._world.start(node)
         with suppress(TimeoutError):
-            await until(lambda: self.state_of(node) != ProcessState.STARTING, within_s=_JOIN_S_MAX)
+            within_s = _JOIN_S_MAX if waits else 0
+            await until(lambda: self.state_of(node) != ProcessState.STARTING, within_s=within_s)
         if self.state_of(node) is ProcessState.DIED:
             raise NodeLost(f"a node did not come back: {self.describe_exit(node)}")
 
@@ -127,6 +128,8 @@ class SimulatedCluster(Cluster):
 
     async def _wipe(self, node: str) -> None:
         self._world.wipe(node)
+        # As a real node, it asks all others. The first seeds alone could found a second cluster.
+        self._machine(node).seeds = {name: name for name in self._world.names}
 
     async def _take_snapshot(self, node: str) -> None:
         machine = self._machine(node)
@@ -154,6 +157,8 @@ class SimulatedCluster(Cluster):
             return "the nodes do not agree on the cluster"
         if any(node.time.why_unsynchronised for node in world.running()):
             return "the nodes do not agree on the time"
+        if any(node.stores.refill.nodes_left for node in world.running()):
+            return "a wiped node is still being refilled"
         report = await world.call(
             self.nodes[0],
             lambda node: node.divergence.report(keys_max=0, timeout_s=self.wait_s_max),

@@ -194,7 +194,8 @@ def build_experiment(
 def check_old_disk_refused(trial: Trial) -> RuleOutcome:
     """Whether the node exited on its old disk."""
     refusals = trial.head.figures.get(OLD_DISKS_REFUSED)
-    return OLD_DISK.judge(trial, numbers={"refusals": refusals}, holds=refusals != 0)
+    remark = "no other node was in reach to tell it" * (refusals is None)
+    return OLD_DISK.judge(trial, numbers={"refusals": refusals}, holds=refusals != 0, remark=remark)
 
 
 def _changes_members(file: ExperimentFile) -> bool:

@@ -224,7 +224,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         "slow-disk n1 --ms 200",
         "Make each durable write of nodes take longer.",
         "{disks_are} slower by {delay_ms} ms for each write",
-        recorded_as="latency",
+        recorded_as="slow-disk",
         options={"delay_ms": DELAY_MS_DEFAULT},
     ),
     "old-disk": FaultKind(

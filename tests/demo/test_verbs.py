@@ -87,6 +87,16 @@ async def test_anti_entropy_alone_mends_a_replica_whose_hint_was_wiped(demo):
     assert re.findall(r"\d+", await cluster.recover()) == ["0"] * 3
 
 
+async def test_a_wiped_node_counts_for_nothing_until_it_is_refilled(demo):
+    cluster = demo.cluster
+    for words in ("kill n3", "split n2", "wipe n2"):
+        await cluster.inject(Fault.parse(words))
+    assert "n2 starting" in await cluster.start("n2")
+    assert "n2 is being refilled" in await cluster.heal()
+    await cluster.recover()
+    assert not await cluster.observer.find_refilling_nodes(list(cluster.nodes))
+
+
 async def test_a_heal_names_the_writes_that_a_bucket_without_siblings_hides(demo):
     cluster = demo.cluster
     async with cluster.client() as client:

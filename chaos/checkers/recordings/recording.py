@@ -200,7 +200,7 @@ class RecordedFault(msgspec.Struct, frozen=True, kw_only=True, rename={"descript
 
     Attributes:
         kind: `cut`, `latency`, `bandwidth`, `torn`, `reset`, `kill`, `pause`, `wipe`, `clock`,
-            `full`.
+            `full`, `slow-disk`.
         description: in words, for a legend: `n1 n2 | n3 n4 n5, refused`.
         targets: what it hit: nodes `n1`, links `n1>n2`, `c1>n2`, or ways `n1->n2 (requests)`.
         began: when it came about.

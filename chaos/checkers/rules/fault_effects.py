@@ -11,7 +11,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from statistics import quantiles
+from statistics import median, quantiles
 from typing import Final, NamedTuple
 
 from chaos.checkers.outcomes import Numbers, Rule, RuleOutcome
@@ -312,6 +312,21 @@ def _refused(window: _Window) -> Numbers:
     return _rose(window.scene, window.span, ["commits_failed_total"], "failed_commits")
 
 
+def _flushed_slower(window: _Window) -> Numbers:
+    """The node's flushes took longer. A quorum can hide that from all clients."""
+    scene = window.scene
+    calm = [sample for sample in scene.trial.samples if scene.is_calm(sample.at_s, sample.at_s)]
+    slow = [sample for sample in window.samples if sample.at_s <= window.span.until_s]
+    for node in sorted(window.nodes):
+        usual_s, now_s = (
+            median([one.nodes.get(node, {}).get("commit_delay_seconds", 0) for one in each] or [0])
+            for each in (calm, slow)
+        )
+        if now_s > usual_s * _SLOWER and now_s > usual_s + _SLOWER_S:
+            return {f"rise_of_flush_time_at_{node}_ms": 1000 * (now_s - usual_s)}
+    return {}
+
+
 def _new_disk_known(window: _Window) -> Numbers:
     """The cluster enters a node's new disk in a new placement."""
     later = window.span._replace(until_s=window.scene.trial.head.duration_s)
@@ -410,6 +425,7 @@ _OF_THE_NETWORK: Final = frozenset({"cut", "latency", "bandwidth", "torn", "rese
 _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     "cut": (_taken_for_down, _disconnected, _lagged, _failed_more, _in_trouble),
     "latency": (_slower, _in_trouble, _probed),
+    "slow-disk": (_flushed_slower, _slower, _in_trouble),
     "bandwidth": (_slower, _in_trouble, _failed_more, _probed),
     "torn": (_failed_more, _disconnected, _in_trouble, _slower, _probed),
     "reset": (_failed_more, _disconnected, _in_trouble, _probed),

@@ -74,12 +74,12 @@ class RealCluster(Cluster):
         self._effect = effect
         return await self._mesh.apply("faults", effect)
 
-    async def _start(self, node: str) -> None:
+    async def _start(self, node: str, *, waits: bool) -> None:
         process = self._processes()[node]
         try:
             if process.pid is None:
                 await process.start()
-            if process.state is ProcessState.STARTING:
+            if waits and process.state is ProcessState.STARTING:
                 await process.ready()
         except StartupError as error:
             why = logs.describe_exit(process) if process.state is ProcessState.DIED else error
@@ -128,11 +128,10 @@ class RealCluster(Cluster):
         return await self._observer.count_hints(node)
 
     async def _why_replicas_differ(self) -> str:
-        return (
-            ""
-            if await self._observer.are_replicas_equal(self.state().serving)
-            else "replicas differ"
-        )
+        serving = self.state().serving
+        if refilling := await self._observer.find_refilling_nodes(serving):
+            return f"{refilling[0]} is still being refilled"
+        return "" if await self._observer.are_replicas_equal(serving) else "replicas differ"
 
 
 def why_not_real(fault: Fault, *, tracks_syncs: bool) -> str:

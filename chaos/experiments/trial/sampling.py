@@ -149,6 +149,7 @@ KEPT_FIGURES: Final = frozenset(
         "http_shed_total",
         "commits_total",
         "commits_failed_total",
+        "commit_delay_seconds",
         "clock_offset_seconds",
         "placement_epoch",
         "region_lag_seconds",

@@ -146,6 +146,11 @@ class Stores(Part):
                 lambda: engine.commit_counts.bytes_written,
             ),
             Gauge(
+                "commit_delay_seconds",
+                "how long the latest flush to the disk took, or has taken so far",
+                lambda: engine.commit_delay_s,
+            ),
+            Gauge(
                 "commit_queued_bytes",
                 "bytes of writes that wait for the disk",
                 lambda: engine.queued_bytes,

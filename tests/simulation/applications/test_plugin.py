@@ -55,6 +55,9 @@ async def test_misspelled(dynamo_simulation): ...
 @pytest.mark.dynamo_faults(faults="split")
 async def test_no_list(dynamo_simulation): ...
 
+@pytest.mark.dynamo_faults(nodes=3, faults=["ring"])
+async def test_small_ring(dynamo_simulation): ...
+
 def test_blocking(dynamo_simulation): ...
 """
 
@@ -112,6 +115,7 @@ def test_it_works_beside_other_plugins(tmp_path, options):
     assert said.count("printed once") == 1
     assert "no argument seed; did you mean seeds?" in said
     assert "faults of dynamo_faults is a list" in said
+    assert "needs 4 nodes or more, not 3" in said
     assert "must be `async def`" in said
     assert "chaos/" not in said
 

@@ -288,6 +288,29 @@ def test_disks_become_full_slow_and_empty():
     passes(test)
 
 
+def test_the_first_nodes_found_no_second_cluster_after_a_wipe():
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            notes = client.bucket("notes", codec=TEXT)
+            await notes.put("a", "kept", w=3)
+            await cluster.wipe("n1,n2")
+            await cluster.recover()
+            assert (await notes.get("a", pr=3)).value == "kept"
+
+    passes(test)
+
+
+@pytest.mark.parametrize("words", ["wipe n2", "old-disk n2"])
+def test_a_node_that_loses_its_disk_in_a_split_joins_after_the_heal(words):
+    async def test(cluster):
+        async with cluster.split("n2"), cluster.fault(words):
+            pass
+        async with cluster.client("n2") as client:
+            await client.bucket("notes").put("a", b"x", pw=3)
+
+    passes(test)
+
+
 @pytest.mark.parametrize("kind", ["fill-disk", "slow-disk", "wipe", "old-disk", "power-cut"])
 def test_a_search_draws_the_faults_of_disks_that_it_is_asked_for(kind):
     async def test(cluster):

@@ -52,7 +52,7 @@ def asked(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[Batch]:
         batches.append(wanted)
         return Verdict.PASS
 
-    monkeypatch.setattr(batch, "perform", note)
+    monkeypatch.setattr(batch, "run_batch", note)
     monkeypatch.chdir(tmp_path)
     return batches
 
@@ -159,7 +159,7 @@ def test_the_exit_status_is_the_verdict(
     async def end(wanted: Batch, console: Console) -> Verdict:
         return verdict
 
-    monkeypatch.setattr(batch, "perform", end)
+    monkeypatch.setattr(batch, "run_batch", end)
     monkeypatch.setattr(batch, "report_recorded", lambda directory, console: verdict)
     assert typed("run", "baseline").exit_code == status
     assert typed("report", str(tmp_path)).exit_code == status
@@ -297,7 +297,7 @@ def test_where_the_lab_cannot_work_it_says_so_in_one_sentence(
     async def fail(wanted: Batch, console: Console) -> Verdict:
         raise ServerMissing("there is no Toxiproxy; get one")
 
-    monkeypatch.setattr(batch, "perform", fail)
+    monkeypatch.setattr(batch, "run_batch", fail)
     assert refused("run", "E0") == "there is no Toxiproxy; get one"
 
 
@@ -315,7 +315,7 @@ def test_what_ends_without_a_verdict_has_not_the_status_of_one(
     async def fail(wanted: Batch, console: Console) -> Verdict:
         raise error
 
-    monkeypatch.setattr(batch, "perform", fail)
+    monkeypatch.setattr(batch, "run_batch", fail)
     assert refused("run", "E0") == said
 
 
@@ -330,7 +330,7 @@ def test_a_run_that_is_told_to_end_puts_all_away(monkeypatch: pytest.MonkeyPatch
             done.append("put away")
         return Verdict.PASS
 
-    monkeypatch.setattr(batch, "perform", last)
+    monkeypatch.setattr(batch, "run_batch", last)
     assert refused("run", "E0") == "interrupted: there is no verdict"
     assert done == ["put away"]
 

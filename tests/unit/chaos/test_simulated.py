@@ -105,7 +105,8 @@ def test_every_verb_has_an_effect_that_the_lab_sees(tmp_path):
     trial, broken = simulated(plan, tmp_path)
     assert not broken
     kinds = {fault.kind for fault in trial.head.faults}
-    assert kinds == {"clock", "reset", "latency", "pause", "kill", "cut", "wipe", "full"}
+    of_links = {"reset", "latency", "cut"}
+    assert kinds == {*of_links, "clock", "pause", "kill", "wipe", "full", "slow-disk"}
 
 
 @pytest.mark.parametrize(

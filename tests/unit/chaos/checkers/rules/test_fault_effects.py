@@ -44,6 +44,12 @@ def _asked(told: Told, took_s: float, from_s: float, until_s: float, node: str =
         told.read(at=(at_s, at_s + took_s * (1 + number % 3)), node=node)
 
 
+def test_a_slow_disk_that_a_quorum_hides_shows_in_its_flushes() -> None:
+    told = _hit("slow-disk", "n1")
+    _during(told, commit_delay_seconds=0.05)
+    assert _check(told).numbers == {"rise_of_flush_time_at_n1_ms": 50}
+
+
 def test_a_trial_without_faults_has_nothing_to_feel() -> None:
     assert (_check(Told()).verdict, _check(Told()).checked) == (Verdict.PASS, 0)
 
@@ -52,7 +58,7 @@ def test_a_trial_without_faults_has_nothing_to_feel() -> None:
     ("kind", "target"),
     [
         *((kind, "n1>n2") for kind in ("cut", "latency", "bandwidth", "torn", "reset")),
-        *((kind, "n1") for kind in ("kill", "pause", "wipe", "clock", "unheard of")),
+        *((kind, "n1") for kind in ("kill", "pause", "wipe", "clock", "slow-disk", "unheard of")),
     ],
 )
 def test_a_fault_that_nothing_felt_is_invalid_whatever_its_kind(kind: str, target: str) -> None:
