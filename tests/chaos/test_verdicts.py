@@ -23,7 +23,10 @@ from chaos.checkers.rules import (
     redis_clients,
     sessions,
 )
+from chaos.experiments.catalogue.soak import CREW
+from chaos.experiments.catalogue.soak_plan import FEATURES, draw_rounds
 from chaos.experiments.measurements import tombstones
+from chaos.faults.links import CutKind
 
 ROOT = Path(__file__).parents[2]
 
@@ -95,7 +98,7 @@ FOUND_BY_SOAK = {
     "queries_find_expired_values": lists.RULE.name,
     "shortest_ttl_counts": expiry.LONGEST.name,
 }
-SOAK_SEED, SOAK_S = 880, 20
+SOAK_SEED, SOAK_S = 27490, 20
 """This soak begins with a long split, and has the loads that these rules need."""
 
 ALWAYS = ("never_flushes",)
@@ -138,6 +141,13 @@ def test_a_broken_store_fails_the_experiment_that_is_made_for_it(
     status, broken = run(toxiproxy_bin, tmp_path, experiment, *options)
     assert status == FAIL, broken
     assert broken.get(rule) == "fail", broken
+
+
+def test_the_seed_of_the_soak_still_draws_what_its_bugs_need():
+    [drawn] = draw_rounds(SOAK_SEED, SOAK_S, [one.name for one in CREW], [CutKind.REFUSE])
+    needed = {FEATURES[name][0].mode for name in ("expiry", "loose locks", "rival TTLs")}
+    assert needed <= {flow.mode for flow in drawn.load}
+    assert str(drawn.faults[0].fault) == "cut n3,n4 n1,n2,n5 --how refuse"
 
 
 @pytest.mark.thorough

@@ -70,9 +70,11 @@ def counts_its_own_vote_twice() -> Iterator[None]:
         return on_reply
 
     def wrong_add(right: Wrong) -> Wrong:
-        return lambda it, key_request, route, needed, size: right(
-            it, key_request, route, max(needed - 1, 1), size
-        )
+        def add(batch: object, write: write_batches._BatchedWrite, size_bytes: int) -> None:
+            write.acks_left = max(write.acks_left - 1, 1)
+            right(batch, write, size_bytes)
+
+        return add
 
     with replaced(Write, "on_reply", wrong), replaced(write_batches._SentBatch, "add", wrong_add):
         yield

@@ -16,7 +16,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
 from chaos.checkers.support import missed_writes
 from chaos.checkers.support.memo import cache_by_identity
-from chaos.checkers.support.missed_writes import LastWriteFinder, MissedWriteFinder
+from chaos.checkers.support.missed_writes import LastWriteWinsFinder, MissedWriteFinder
 from chaos.checkers.support.objects import group_by_key
 
 
@@ -61,7 +61,7 @@ def check_reads(
     """
     found: list[ReadCheck] = []
     for own in group_by_key(operations).values():
-        rule = LastWriteFinder(own) if alike else missed_writes.choose_finder(own, modes)
+        rule = LastWriteWinsFinder(own) if alike else missed_writes.choose_finder(own, modes)
         found += _read_checks_of_one(own, rule)
     return tuple(sorted(found, key=lambda read_check: read_check.operation))
 

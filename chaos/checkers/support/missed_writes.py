@@ -40,7 +40,7 @@ def choose_finder(
     conflicts = {mode.name: mode.conflicts for mode in modes}
     keep_one = Conflicts.LWW, Conflicts.REDIS, Conflicts.CONSISTENT
     if any(conflicts.get(op.mode) in keep_one for op in operations):
-        return LastWriteFinder(operations)
+        return LastWriteWinsFinder(operations)
     return SiblingsFinder(operations)
 
 
@@ -99,7 +99,7 @@ class SiblingsFinder:
         return any(writers and self._past[write.index].issuperset(writers) for writers in shown)
 
 
-class LastWriteFinder:
+class LastWriteWinsFinder:
     """A key with last write wins."""
 
     keeps_one: ClassVar[bool] = True

@@ -109,7 +109,7 @@ def test_it_works_beside_other_plugins(tmp_path, options):
     (tmp_path / "test_project.py").write_text(PROJECT)
     plugins = ["pytest_asyncio.plugin", "xdist.plugin"]
     said = pytest_in(tmp_path, *options.split(), "--tb=short", plugins=plugins)
-    assert "4 failed, 1 passed" in said, said
+    assert "5 failed, 1 passed" in said, said
     assert "2 seeds passed" in said
     assert 'async with dynamo_cluster.lose_replies("n1"):' in said
     assert said.count("printed once") == 1
