@@ -24,7 +24,7 @@ async def race(world, nodes, before, loser, *winners):
             assert await say(world, second, winner) in (1, "OK")
         world.resume(first)
         reply = await paused
-        await world.all_well()
+        await world.wait_until_healthy()
         if reply != 0 and not str(reply).startswith("TRYAGAIN"):
             return reply
     pytest.fail("the paused script never wrote")

@@ -233,6 +233,8 @@ def test_a_value_on_the_command_line_is_text(
         "context": "AA==",
         "w": "all",
         "trace": None,
+        "if_match": None,
+        "if_absent": False,
     }
 
 

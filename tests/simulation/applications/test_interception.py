@@ -35,7 +35,7 @@ def in_seal(function):
 
 
 async def all_sites(loop):
-    return [*GUARDED_SITES, *Application(World(loop, 0, Options(partitions=8))).handlers()]
+    return [*GUARDED_SITES, *Application(World(loop, 0, Options(partitions=8))).socket_handlers()]
 
 
 @pytest.fixture

@@ -83,7 +83,7 @@ class ConditionsTrial(OrderingTrial):
         self.keys = [self._new_key() for _ in range(self.plan.keys)]
         await self.round(self._try_to_create_type)
         await self.round(self._upgrade)
-        await world.all_well()
+        await world.wait_until_healthy()
         self._counts["past upgrade"] += 1
         self._replies.clear()
 

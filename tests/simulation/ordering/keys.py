@@ -138,7 +138,7 @@ class JudgedKey:
     def begin(self, node, kind, expected=None, members=0):
         """Enter a command into the history. The caller sends it, and calls `end` or `withdraw`."""
         world, lines = self._world, SEMANTICS[kind].lines
-        one = Invocation(kind, world.true_s(), node=node, sent_s=world.loop.time())
+        one = Invocation(kind, world.true_time_s(), node=node, sent_s=world.loop.time())
         one.is_plain_read = one.is_read and "EVAL" not in lines and self.database == PLAIN_READS
         one.ttl_s = self._rng.choice(self._ttls_s) if "{ttl_ms}" in lines else 0.0
         one.expected = expected
@@ -153,12 +153,12 @@ class JudgedKey:
         if error:
             one.outcome = error.outcome
             if not error.endswith(("TimeoutError", "ProcessDied")):
-                one.failed_s = self._world.true_s()
+                one.failed_s = self._world.true_time_s()
         elif one.kind == "watch" and reply is None:
             one.outcome = Outcome.FAILED
         else:
             # What begins in the same instant of the virtual clock comes after it.
-            one.ended_s = math.nextafter(self._world.true_s(), one.began_s)
+            one.ended_s = math.nextafter(self._world.true_time_s(), one.began_s)
             one.outcome = Outcome.ACKNOWLEDGED
             one.reply = self.value_in(reply) if one.shows_all else as_numbers(reply)
             self._last_seen = one.reply if one.is_read else one.bit or None
@@ -174,7 +174,7 @@ class JudgedKey:
 
     def observe(self, kind, began_s, reply):
         """Enter what a reply has just told of the key, as a plain read."""
-        self.history.append(_plain_read(kind, began_s, self._world.true_s(), reply))
+        self.history.append(_plain_read(kind, began_s, self._world.true_time_s(), reply))
 
     def _unused(self, members=0):
         """A new bit, or new members."""
@@ -257,4 +257,4 @@ async def make_reads_linearizable(world):
     """Set the property of the database `LINEARIZABLE_READS`, and wait until all nodes know it."""
     bucket, changes = DATABASES[LINEARIZABLE_READS], {"linearizable_reads": True}
     await world.call(world.names[0], lambda node: node.bucket_properties.change(bucket, changes))
-    await world.all_well()
+    await world.wait_until_healthy()

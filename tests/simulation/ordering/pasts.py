@@ -54,7 +54,7 @@ class KeyPasts:
     async def loosen(self):
         for properties in (LOOSE, STRICT) * self._rng.choice([1, 1, 2]):
             await self._trial.round(lambda properties=properties: self._change(properties))
-            await self._world.all_well()
+            await self._world.wait_until_healthy()
 
     async def _change(self, properties):
         async def change(node):

@@ -32,7 +32,7 @@ def broken_rules(seed, has_cuts):
             await world.end_faults()
             await asyncio.sleep(0.5)
         await working
-        await world.all_well()
+        await world.wait_until_healthy()
         await clients.judge()
         return {violation.rule for violation in clients.violations}
 

@@ -108,7 +108,7 @@ def test_a_key_that_one_region_evicts_goes_in_all():
         await globe.put("us1", cart("k"), LARGE.decode())
         await globe.wait("us", "eu")
         disks(globe, "eu")[0].full = True
-        await until(lambda: globe.worlds["eu"].counted()["evicted_keys"], within_s=20)
+        await until(lambda: globe.worlds["eu"].sum_counters()["evicted_keys"], within_s=20)
         await globe.wait("eu", "us")
         assert await globe.shown("us1", cart("k")) == set()
 
