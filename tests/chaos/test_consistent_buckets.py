@@ -47,7 +47,7 @@ class RealNodes:
     """What a `ConsistentKey` needs of a world and of its ports."""
 
     trace = SimpleNamespace(note=lambda _: None)
-    rng, true_s = random.Random, time.monotonic
+    rng, true_time_s = random.Random, time.monotonic
 
     def __init__(self, cluster, session):
         self.names, self.loop = [*cluster.nodes], asyncio.get_running_loop()

@@ -40,9 +40,8 @@ def test_only_the_wrong_expectation_fails_and_the_run_outlives_its_file(monkeypa
     Path("quick.toml").unlink()
     [first] = Path("chaos-runs").iterdir()
     first = first.rename("kept")
-    monkeypatch.setattr(
-        "chaos.experiments.runner.batch.missing", lambda: ["matplotlib"]
-    )  # pictures take seconds
+    # Pictures take seconds.
+    monkeypatch.setattr("chaos.experiments.runner.batch.missing_packages", lambda: ["matplotlib"])
     typed("report kept", status=1)
     typed("replay kept", status=1)
     [second] = Path("chaos-runs").iterdir()
