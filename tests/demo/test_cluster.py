@@ -154,12 +154,20 @@ def test_disks_become_full_and_slow_at_once_and_recover(dynamo_cluster):
 
 @pytest.mark.parametrize("words", ["wipe n2", "old-disk n2"])
 def test_a_lost_disk_is_empty_and_is_refilled(dynamo_cluster, words):
+    def count(node, *names):
+        with dynamo_cluster.sync_client(node) as client:
+            return sum(map(client.stats().get, names))
+
+    def count_pushed():
+        return sum(count(node, "exchange_keys_pushed_total") for node in ("n1", "n3", "n4", "n5"))
+
     with dynamo_cluster.sync_client("n1") as client:
         for number in range(20):
             client.bucket("notes").put(f"k{number}", b"x", pw=3)
         with dynamo_cluster.fault(words):
             client.bucket("notes").put("later", b"x")
+            pushed_before = count_pushed()
         dynamo_cluster.recover()
-    with dynamo_cluster.sync_client("n2") as client:
-        stats = client.stats()
-    assert stats["move_keys_copied_total"] + stats["exchange_keys_pulled_total"] > 3
+    # The anti-entropy of the others may push the keys before n2 asks for them.
+    fetched = count("n2", "move_keys_copied_total", "exchange_keys_pulled_total")
+    assert fetched + count_pushed() - pushed_before > 3
