@@ -4,7 +4,7 @@ import asyncio
 import io
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 
@@ -77,10 +77,9 @@ class Transport:
         self._is_direct = direct and (all_members or len(endpoints.urls) > 1)
 
     async def close(self) -> None:
-        await self._router.close()
-        await self._failover.close()
-        await self._pings.close()
-        await self._session.close()
+        async with AsyncExitStack() as stack:  # closes all, also if the task is cancelled meanwhile
+            for part in (self._session, self._pings, self._failover, self._router):
+                stack.push_async_callback(part.close)
 
     async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
         """The first answer with a status below 500 from any endpoint.
