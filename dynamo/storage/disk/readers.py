@@ -18,7 +18,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from statistics import median
 from typing import Final, TypeVar
 
 from dynamo.process.ticks import until_tick_s
@@ -32,13 +31,20 @@ _SAMPLE_S: Final = 0.05
 _QUIET_SAMPLE_S: Final = 0.5
 """The sampling interval after a second without a major page fault, so an idle node can sleep."""
 
-_BLOCKED_S_MAX: Final = _SAMPLE_S / 4
+_BLOCKED_S_MAX: Final = _SAMPLE_S / 2
 """The time spent on page faults in one sample that makes the store cold.
 
 Reading in threads doubles the CPU time of a request, so it is cheaper to wait for a quick disk.
 """
 
-_PROBES_KEPT: Final = 5
+_PROBES_KEPT: Final = 16
+_PROBE_RANK: Final = 2
+"""The third quickest probe is the time of the disk.
+
+The others also waited for a core or the interpreter. By their median, a busy node would take its
+disk for slow, and turn to threads just when it has no CPU time for them.
+"""
+
 _ASSUMED_READ_S: Final = 0.003
 """The time assumed for reading a page from a disk that has not been timed, or cannot be."""
 
@@ -65,7 +71,7 @@ class ReaderThreads:
         faults, now_s = _major_faults(), self._loop.time()
         if faults > faults_before:
             self._slow_sampling_from_s = now_s + _COLD_S
-            if (faults - faults_before) * median(self._probes_s) >= _BLOCKED_S_MAX:
+            if (faults - faults_before) * sorted(self._probes_s)[_PROBE_RANK] >= _BLOCKED_S_MAX:
                 self._cold_until_s = now_s + _COLD_S
             self.run(partial(_time_page_read, self._data), self._on_probe)
         self._set_cold(now_s < self._cold_until_s)

@@ -50,6 +50,20 @@ def test_a_quick_disk_is_waited_for_until_it_slows_down_or_is_read_far_more(syst
     assert simulate(main, limit_s=10) == [False, True, False, True]
 
 
+def test_probes_that_wait_for_a_core_do_not_make_a_quick_disk_slow(system):
+    told = []
+
+    async def main(loop):
+        reading = readers.ReaderThreads(None, told.append)
+        for system.read_s in [0.0001, 0.01, 0.01, 0.01] * 30:
+            system.faults += 30
+            await asyncio.sleep(0.05)
+        reading.close()
+
+    simulate(main, limit_s=10)
+    assert not any(told[-60:])
+
+
 def test_a_quiet_store_is_sampled_rarely_and_found_cold_within_half_a_second(system):
     told = []
 
