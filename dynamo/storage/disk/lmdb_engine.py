@@ -118,7 +118,11 @@ class LmdbEngine:
     def prefetch(
         self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
     ) -> None:
-        self._readers.run(partial(self._lmdb.touch, table, keys, bytes_max), lambda _: on_done())
+        if keys := self._overlay.unchanged_keys(table, keys):
+            touch = partial(self._lmdb.touch, table, keys, bytes_max)
+            self._readers.run(touch, lambda _: on_done())
+        else:
+            on_done()
 
     def prefetch_range(
         self,

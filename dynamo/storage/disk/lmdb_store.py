@@ -41,6 +41,7 @@ _SHRUNK_BYTES_MAX: Final = 256
 """A record of up to this size may be the tombstone of a larger one."""
 
 _T = TypeVar("_T")
+_Values: TypeAlias = Mapping[bytes, bytes | None]
 _Cursor: TypeAlias = "lmdb.Cursor[Any]"
 
 
@@ -143,11 +144,16 @@ class LmdbStore:
         except lmdb.Error as error:
             raise _read_error(table, error) from error
 
-    def get_all(self, table: Table, keys: Iterable[bytes]) -> list[bytes | None]:
-        """`get` for each key."""
+    def get_all(
+        self, table: Table, keys: Iterable[bytes], newer: _Values, older: _Values
+    ) -> list[bytes | None]:
+        """`get` for each key. One that is in `newer` or `older` is taken from there instead."""
         try:
             with self._env.begin(self._tables[table]) as reading:
-                return [*map(reading.get, keys)]
+                return [
+                    newer[key] if key in newer else older[key] if key in older else reading.get(key)
+                    for key in keys
+                ]
         except lmdb.Error as error:
             raise _read_error(table, error) from error
 
@@ -217,7 +223,7 @@ class LmdbStore:
         with self._cursor(table, buffers=False) as cursor:
             return [cursor.set_range(start) and cursor.key() < stop for start, stop in ranges]
 
-    def count(self, table: Table, changes: Mapping[bytes, bytes | None]) -> int:
+    def count(self, table: Table, changes: _Values) -> int:
         """How many pairs a table would have after some changes."""
         try:
             with self._env.begin(self._tables[table]) as reading, reading.cursor() as cursor:

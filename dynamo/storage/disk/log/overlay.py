@@ -7,7 +7,7 @@ read takes the memtables first and looks into LMDB then. So it never sees a chec
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import TypeVar
 
 from dynamo.errors import StorageError
@@ -22,7 +22,7 @@ class MemtableOverlay:
     """The reads of an `Engine`. Its methods run on the event loop, and raise StorageError.
 
     Attributes:
-        memtables: the newest first; none while there is no log. The writer's thread replaces them.
+        memtables: two at most, the newest first; none without a log. The writer replaces them.
     """
 
     def __init__(self, store: LmdbStore) -> None:
@@ -43,10 +43,16 @@ class MemtableOverlay:
     def get_all(self, table: Table, keys: Sequence[bytes]) -> list[bytes | None]:
         """As `Engine.get_all`."""
         memtables = self.memtables
-        found = self._store.get_all(table, keys)
-        for memtable in reversed(memtables):
-            found = [*map(memtable.values[table].get, keys, found)]
-        return found
+        if not memtables:
+            return self._store.get_all(table, keys, {}, {})
+        newer, older = memtables[0].values[table], memtables[-1].values[table]
+        return self._store.get_all(table, keys, newer, older)
+
+    def unchanged_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
+        """The keys that no memtable has, so that a read of them looks into LMDB."""
+        for memtable in self.memtables:
+            keys = [*filterfalse(memtable.values[table].__contains__, keys)]
+        return keys
 
     def prepare_read(
         self, table: Table, key: bytes, convert: Callable[[bytes | memoryview], _T]

@@ -4,7 +4,8 @@ import asyncio
 import logging
 import shutil
 import threading
-from contextlib import closing
+from contextlib import closing, contextmanager
+from types import SimpleNamespace
 
 import lmdb
 import pytest
@@ -253,3 +254,20 @@ def test_the_first_delete_in_the_second_file_needs_no_space_on_the_disk(store):
         with files_of_at_most(min(file.stat().st_size for file in store.glob("log.*"))):
             log.append(encode_body([[delete]]), use_spare=True)
     assert read_log(store, position)[1].frames.batches == [[delete]]
+
+
+async def test_what_a_memtable_has_is_neither_read_nor_fetched_from_lmdb(crashed, monkeypatch):
+    engine, looked_up, begin = LmdbEngine(crashed, log_limits=RESTLESS), [], lmdb.Environment.begin
+
+    @contextmanager
+    def watched(table):
+        with begin(env, table) as reading:
+            yield SimpleNamespace(get=lambda key: looked_up.append(key) or reading.get(key))
+
+    keys, fetched, env = [b"0000", b"0019", b"0020"], [], engine._lmdb._env
+    with monkeypatch.context() as patch:
+        patch.setattr(engine._lmdb, "_env", SimpleNamespace(begin=watched))
+        assert engine.get_all(OBJECTS, keys) == [b"<0>", b"<19>", None]
+        engine.prefetch(OBJECTS, keys[:2], 100, lambda: fetched.append(True))
+    assert (looked_up, fetched) == ([b"0020"], [True])
+    await engine.close()
