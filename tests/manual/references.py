@@ -6,6 +6,8 @@ import inspect
 import json
 import re
 import tempfile
+import textwrap
+from collections import Counter
 from pathlib import Path
 from typing import get_type_hints
 
@@ -13,7 +15,8 @@ import aiohttp
 import click
 
 from chaos.cli import main as lab
-from dynamo.cli import main
+from chaos.faults.kinds import KINDS
+from dynamo.cli import _HELP_SECTIONS, main
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.credentials import read_login
 from dynamo.local.cluster import LocalCluster
@@ -22,6 +25,24 @@ from tests.cluster.harness import free_base_port
 DOCS = Path(__file__).parents[2] / "docs"
 
 _MADE = "<!-- Made from the code by `python -m tests.manual.references`. Do not edit. -->"
+
+_SECONDS = "a number of seconds from 0.01 to 3600"
+_BYTES = "a whole number of bytes, 1 MiB (1048576) to 64 TiB"
+_USUAL_VALUES = {
+    _SECONDS,
+    _BYTES,
+    "true or false",
+    "the path of a directory",
+    "a host name or address, no port",
+    'a host name or address, no port, or ""',
+    "a port, a whole number from 1 to 65535",
+    "a port from 1 to 65535, or 0 for none",
+}
+"""Allowed values that the page of settings states once, or that a setting's meaning implies."""
+
+_CONNECTION_OPTIONS = ("--node", "--user", "--login-file", "--ca-file", "--config")
+
+_SLOW_PATH = "keys that took the slow path because "
 
 _ENVIRONMENT = """\
 ## Environment variables
@@ -60,22 +81,23 @@ def _default(field):
     return "required" if field.default is dataclasses.MISSING else f"`{json.dumps(field.default)}`"
 
 
+def _bullets(items):
+    return "\n".join(f"* {name}: {' '.join(text.split())}" for name, text in items)
+
+
 def _settings(config):
     attributes = inspect.getdoc(config).partition("Attributes:\n")[2]
     meanings = dict(re.findall(r"^    (\w+): (.*(?:\n {8}.*)*)", attributes, re.M))
     hints = get_type_hints(config, include_extras=True)
-    return _table(
-        ("setting", "default", "meaning", "allowed"),
-        *(
-            (
-                f"`{f.name}`",
-                _default(f),
-                meanings[f.name],
-                hints[f.name].__metadata__[0].description,
-            )
-            for f in dataclasses.fields(config)
-        ),
-    )
+    rows = []
+    for field in dataclasses.fields(config):
+        meaning = meanings[field.name]
+        allowed = hints[field.name].__metadata__[0].description
+        choices = re.findall(r'"\w+"', allowed)
+        is_said = allowed in _USUAL_VALUES or (choices and all(one in meaning for one in choices))
+        text = meaning if is_said else f"{meaning} Allowed: {allowed}."
+        rows.append((f"`{field.name}`", _default(field), text))
+    return _table(("setting", "default", "meaning"), *rows)
 
 
 def settings_page():
@@ -83,6 +105,8 @@ def settings_page():
         "# Settings",
         "A node reads these from the TOML file in `dynamo serve --config FILE`. `dynamo config`"
         " prints such a file,\nand [Deployment](../operate/deployment.md) says which to set first.",
+        f"Unless its row says otherwise, a time is {_SECONDS},\nand a size {_BYTES}.\n"
+        "A port is from 1 to 65535. A host is a name or an address, without a port.",
         "## `[cluster]`",
         "These must be equal on all nodes.",
         _settings(ClusterConfig),
@@ -106,57 +130,127 @@ def _commands(context):
 
 
 def _options(context):
+    """By the option's first name, its declaration and its help."""
     records = (
         option.get_help_record(context)
         for option in context.command.params
         if isinstance(option, click.Option)
     )
-    return [(f"`{record[0]}`", record[1]) for record in records if record]
+    return {
+        declaration.split()[0]: (f"`{declaration.removesuffix(' RANGE')}`", meaning)
+        for declaration, meaning in filter(None, records)
+    }
+
+
+def _find_common_options(contexts):
+    """For each name, the meaning that most commands give it, if they are three or more."""
+    counts = Counter(item for context in contexts for item in _options(context).items())
+    common = {}
+    for (name, option), count in counts.most_common():
+        if count >= 3:
+            common.setdefault(name, option)
+    return common
+
+
+def _split_options(context, common):
+    """The command's own options, and the names of the common ones that it takes."""
+    options = _options(context)
+    shared = [name for name, option in options.items() if common.get(name) == option]
+    return [option for name, option in options.items() if name not in shared], shared
+
+
+def _name_options(names):
+    connects = set(_CONNECTION_OPTIONS) <= set(names)
+    others = [f"`{name}`" for name in names if not (connects and name in _CONNECTION_OPTIONS)]
+    return ", ".join(["[connection](#connection-options)"] * connects + others)
 
 
 def _text(help_text):
     """Help as Markdown. Paragraphs that click does not rewrap keep their lines."""
     paragraphs = inspect.cleandoc(help_text or "").split("\n\n")
     return "\n\n".join(
-        f"```text\n{text[2:]}\n```" if text.startswith("\b\n") else text for text in paragraphs
-    )
+        _preformatted(text[2:]) if text.startswith("\b\n") else text for text in paragraphs
+    ).strip()
 
 
-def _section(context, common):
-    command = context.command
-    usage = " ".join([context.command_path, *command.collect_usage_pieces(context)])
-    options = _options(context)
-    own = [option for option in options if option not in common]
-    shared = ", ".join(
-        f"`{name.strip('`').split()[0]}`" for name, _ in options if (name, _) in common
-    )
-    return [
-        f"{'#' * min(len(context.command_path.split()), 3)} {context.command_path}",
-        f"`{usage}`",
-        _text(command.help),
-        own and _table(("option", "meaning"), *own),
-        shared and f"[Common options](#common-options): {shared}.",
-        _text(command.epilog),
-    ]
+def _preformatted(text):
+    """Examples are left out if none of them shows more than the command's plain arguments."""
+    label, _, lines = text.partition("\n")
+    if label.startswith("Example"):
+        if not re.search(r" -|['|=>]", lines):
+            return ""
+        text = textwrap.dedent(lines)
+    return f"```text\n{text}\n```"
+
+
+def _arguments(context):
+    arguments = " ".join(context.command.collect_usage_pieces(context)[1:])
+    return "" if isinstance(context.command, click.Group) else arguments
+
+
+def _is_fault_verb(context):
+    return context.parent.info_name == "demo" and context.info_name in KINDS
+
+
+def _fault_verbs(contexts, common, inherited):
+    """The demo's faults in one list, since the page on faults describes each."""
+    items = []
+    for context in filter(_is_fault_verb, contexts):
+        own, shared = _split_options(context, common)
+        shared = _name_options([name for name in shared if name not in inherited])
+        parts = [context.command.get_short_help_str(200), shared and f"Options: {shared}."]
+        parts += [f"{declaration}: {meaning}" for declaration, meaning in own]
+        items.append((f"`{context.info_name} {_arguments(context)}`", " ".join(parts)))
+    return items and ["These verbs begin a [fault](faults.md):", _bullets(items)]
+
+
+def _sections(context, contexts, common, inherited=()):
+    """A command and its subcommands. What all of these take is stated once, at the group."""
+    command, arguments = context.command, _arguments(context)
+    own, shared = _split_options(context, common)
+    shared = [name for name in shared if name not in inherited]
+    below = [one for one in contexts if one.parent is context]
+    taken = [_split_options(one, common)[1] for one in below]
+    of_all = [name for name in common if taken and all(name in names for names in taken)]
+    yield f"{'#' * min(len(context.command_path.split()), 3)} {context.command_path}"
+    yield arguments and f"Arguments: `{arguments}`"
+    yield _text(command.help)
+    yield _bullets(own)
+    yield shared and f"Options: {_name_options(shared)}."
+    yield of_all and f"Options of each subcommand: {_name_options(of_all)}."
+    yield _text(command.epilog)
+    yield from _fault_verbs(below, common, of_all)
+    for one in below:
+        if not _is_fault_verb(one):
+            yield from _sections(one, contexts, common, of_all)
+
+
+def command_contexts():
+    return list(_commands(click.Context(main, info_name="dynamo")))
 
 
 def commands_page():
-    root = click.Context(main, info_name="dynamo")
-    contexts = list(_commands(root))
-    options = [option for context in contexts for option in _options(context)]
-    common = [option for option in dict.fromkeys(options) if options.count(option) > 5]
+    contexts = command_contexts()
+    common = _find_common_options(contexts)
     index = (
-        (f"[`{one.info_name}`](#dynamo-{one.info_name})", one.command.get_short_help_str(200))
-        for one in contexts
-        if one.parent is root
+        (heading, ", ".join(f"[`{name}`](#dynamo-{name})" for name in names.split()))
+        for heading, names in _HELP_SECTIONS.items()
     )
     return _page(
         "# Commands",
-        "`dynamo COMMAND --help` prints the same.",
-        _table(("command", "what it does"), *index),
+        "`dynamo COMMAND --help` prints the same, with more examples.",
+        _bullets(index),
         "## Common options",
-        _table(("option", "meaning"), *common),
-        *(part for context in contexts for part in _section(context, common)),
+        "Each command below names those that it takes.",
+        _bullets(common[name] for name in sorted(common) if name not in _CONNECTION_OPTIONS),
+        "### Connection options",
+        _bullets(common[name] for name in _CONNECTION_OPTIONS),
+        *(
+            part
+            for context in contexts
+            if context.parent.parent is None
+            for part in _sections(context, contexts, common)
+        ),
     )
 
 
@@ -172,15 +266,22 @@ async def scrape(directory):
 
 def metrics_page(scraped):
     described = re.findall(r"^# HELP (dynamo_\w+) (.*)\n# TYPE \1 (\w+)$", scraped, re.M)
+    metrics, slow_path = [], []
+    for name, meaning, kind in sorted(described):
+        is_usual = kind == ("counter" if name.endswith("_total") else "gauge")
+        label = f"`{name}`" if is_usual else f"`{name}` ({kind})"
+        items = slow_path if meaning.startswith(_SLOW_PATH) else metrics
+        items.append((label, meaning.removeprefix(_SLOW_PATH)))
     return _page(
         "# Metrics",
-        "Each node serves these at `/metrics`, beside the usual `process_` metrics. Counters begin"
-        " at 0 when it\nstarts. [Monitoring](../operate/monitoring.md#prometheus)"
+        "Each node serves these at `/metrics`, beside the usual `process_` metrics. A name that"
+        " ends in `_total` is a counter,\nwhich begins at 0 when the node starts. The others are"
+        " gauges, unless they are marked.\n[Monitoring](../operate/monitoring.md#prometheus)"
         " says what to alert on.",
-        _table(
-            ("metric", "type", "meaning"),
-            *((f"`{name}`", kind, meaning) for name, meaning, kind in sorted(described)),
-        ),
+        _bullets(metrics),
+        "## The slow path",
+        "These count the keys that took the slow path, by the cause.",
+        _bullets(slow_path),
     )
 
 

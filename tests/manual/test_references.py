@@ -2,9 +2,10 @@
 
 import re
 
+import click
 import pytest
 
-from tests.manual.references import DOCS, PAGES
+from tests.manual.references import DOCS, PAGES, command_contexts, commands_page
 
 pytestmark = pytest.mark.quick
 
@@ -23,3 +24,11 @@ def test_the_messages_under_troubleshooting_are_in_the_code():
     assert messages
     parts = [part.strip() for message in messages for part in message.split("…")]
     assert [part for part in parts if part not in source] == []
+
+
+def test_the_reference_names_every_option_of_every_command():
+    page = commands_page()
+    for context in command_contexts():
+        for option in context.command.params:
+            if isinstance(option, click.Option) and not option.hidden:
+                assert max(option.opts, key=len) in page, (context.command_path, option.opts)

@@ -134,7 +134,7 @@ class Stores(Part):
             ),
             Count("corrupted_records", "records that failed checks", lambda: objects.corrupted),
             Count("records_mended", "damaged records that were replaced", lambda: objects.repaired),
-            Count("commits", "flushes to the disk", lambda: engine.commit_counts.groups),
+            Count("commits", "fsyncs of the disk", lambda: engine.commit_counts.groups),
             Count(
                 "commit_writes",
                 "single writes and batches of writes stored on disk",
@@ -147,7 +147,7 @@ class Stores(Part):
             ),
             Gauge(
                 "commit_delay_seconds",
-                "how long the latest flush to the disk took, or has taken so far",
+                "how long the latest fsync took, or has taken so far",
                 lambda: engine.commit_delay_s,
             ),
             Gauge(
