@@ -7,6 +7,13 @@
     <!-- shows, parts in any order -->    lines that it prints, among others
     <!-- not run: REASON -->      a block of shell that no test can run
 
+What a reader does by hand, or never needs, stands in comments directly above the `try`:
+
+    <!-- copy WORD from REGEX -->     WORD is replaced by the group of the last earlier match
+    <!-- goes on after status 1 -->   a command may exit so, and the next ones run
+    <!-- repeat until shown -->       the output comes a moment later, as that of a log does
+    <!-- first: SHELL -->             runs before the block, in its shell
+
 The pages of a folder share one cluster of five nodes, as a reader's do, and are run in the order of
 the index. They find the cluster's data in `dynamo-data`, as after `dynamo up`. Pages that type
 verbs share a `dynamo demo` instead, and show standard error too, as a terminal does.
@@ -33,10 +40,13 @@ PAGES = [README, *sorted(set((ROOT / "docs").rglob("*.md")) - set(DESIGN))]
 
 INDEX = ROOT / "docs/README.md"
 
+REPEATS_MAX = 20
+
 pytestmark = pytest.mark.cluster
 
 _TRY = re.compile(
-    r"^<!-- try(?:, exits with (?P<status>\d+))? -->\n```(?P<language>\w+)\n(?P<commands>.*?)^```\n"
+    r"^(?P<directions>(?:<!-- (?:copy|goes on|repeat|first:) [^\n]* -->\n)*)"
+    r"<!-- try(?:, exits with (?P<status>\d+))? -->\n```(?P<language>\w+)\n(?P<commands>.*?)^```\n"
     r"(?:\n<!-- shows(?P<in_any_order>, parts in any order)? -->\n```\w+\n(?P<shown>.*?)^```\n)?",
     re.M | re.S,
 )
@@ -48,6 +58,7 @@ class Trial(NamedTuple):
     Attributes:
         shown: what the page says that it prints; None if it does not say.
         in_any_order: `shown` is lines of it, and not all.
+        directions: the comments above it.
     """
 
     commands: str
@@ -55,6 +66,17 @@ class Trial(NamedTuple):
     in_any_order: bool = False
     language: str = "sh"
     status: int = 0
+    directions: str = ""
+
+    def as_typed(self, earlier_output: str) -> str:
+        """The commands, with the directions carried out."""
+        commands = self.commands
+        for word, pattern in re.findall(r"<!-- copy (\w+) from (.*) -->", self.directions):
+            commands = commands.replace(word, re.findall(pattern, earlier_output)[-1])
+        first = re.findall(r"<!-- first: (.*) -->", self.directions)
+        for status in re.findall(r"<!-- goes on after status (\d+) -->", self.directions):
+            first.append(f"set +e; trap '[ $? = {status} ] || exit 125' ERR")
+        return "\n".join([*first, commands])
 
     def is_shown_by(self, printed: str) -> bool:
         """Whether `printed` is what the page says."""
@@ -79,6 +101,7 @@ def _trials(page: Path) -> list[Trial]:
             in_any_order=bool(found["in_any_order"]),
             language=found["language"],
             status=int(found["status"] or 0),
+            directions=found["directions"],
         )
         for found in _TRY.finditer(page.read_text())
     ]
@@ -156,8 +179,14 @@ async def test_commands_print_what_the_pages_show(trials: list[Trial], tmp_path:
         else:
             cluster = LocalCluster(tmp_path / "dynamo-data", nodes=5, base_port=base_port)
             await stack.enter_async_context(cluster)
+        output = ""
         for trial in trials:
-            printed = await _run(trial, tmp_path, base_port)
+            typed = trial._replace(commands=trial.as_typed(output))
+            for _ in range(REPEATS_MAX if "repeat until shown" in trial.directions else 1):
+                printed = await _run(typed, tmp_path, base_port)
+                if trial.is_shown_by(printed):
+                    break
+            output += printed
             assert trial.is_shown_by(printed), (
                 f"{trial.commands}prints\n{printed}and not\n{trial.shown}"
             )
@@ -168,6 +197,8 @@ def test_every_block_to_try_is_found_and_says_what_it_prints(page: Path) -> None
     trials = _trials(page)
     assert len(trials) == len(re.findall(r"^<!-- try\b(?! in the lab)", page.read_text(), re.M))
     assert [trial.commands for trial in trials if trial.shown is None] == []
+    directions = re.findall(r"^<!-- (?:copy|goes on|repeat|first:) .*\n", page.read_text(), re.M)
+    assert "".join(directions) == "".join(trial.directions for trial in trials)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -196,6 +227,18 @@ def test_what_is_printed_otherwise_than_shown_is_told_apart() -> None:
     parts = Trial("", "milk\nbread\n", in_any_order=True)
     assert parts.is_shown_by("a\nbread\nb\nmilk\n")
     assert not parts.is_shown_by("a\nbread\nb\nmilky\n")
+
+
+async def test_directions_copy_the_last_match_and_allow_only_their_status(tmp_path: Path) -> None:
+    directions = "<!-- copy ID from id (\\d) -->\n<!-- goes on after status 3 -->\n"
+
+    async def run(commands: str) -> str:
+        typed = Trial(commands, "", directions=directions).as_typed("id 1, id 2")
+        return await _run(Trial(typed, ""), tmp_path, 0)
+
+    assert await run("sh -c 'exit 3'\necho ID") == "2\n"
+    with pytest.raises(AssertionError):
+        await run("sh -c 'exit 4'\necho ID")
 
 
 @pytest.mark.parametrize(
