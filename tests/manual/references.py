@@ -6,7 +6,6 @@ import inspect
 import json
 import re
 import tempfile
-import textwrap
 from collections import Counter
 from pathlib import Path
 from typing import get_type_hints
@@ -166,21 +165,13 @@ def _name_options(names):
 
 
 def _text(help_text):
-    """Help as Markdown. Paragraphs that click does not rewrap keep their lines."""
+    """Help as Markdown, without its examples. What click does not rewrap keeps its lines."""
     paragraphs = inspect.cleandoc(help_text or "").split("\n\n")
     return "\n\n".join(
-        _preformatted(text[2:]) if text.startswith("\b\n") else text for text in paragraphs
-    ).strip()
-
-
-def _preformatted(text):
-    """Examples are left out if none of them shows more than the command's plain arguments."""
-    label, _, lines = text.partition("\n")
-    if label.startswith("Example"):
-        if not re.search(r" -|['|=>]", lines):
-            return ""
-        text = textwrap.dedent(lines)
-    return f"```text\n{text}\n```"
+        f"```text\n{text[2:]}\n```" if text.startswith("\b\n") else text
+        for text in paragraphs
+        if not text.startswith("\b\nExample")
+    )
 
 
 def _arguments(context):
@@ -238,7 +229,7 @@ def commands_page():
     )
     return _page(
         "# Commands",
-        "`dynamo COMMAND --help` prints the same, with more examples.",
+        "`dynamo COMMAND --help` prints the same, with examples.",
         _bullets(index),
         "## Common options",
         "Each command below names those that it takes.",

@@ -1,0 +1,26 @@
+"""Copies what one side of a split wrote: `python copy_bucket.py SOURCE TARGET BUCKET SINCE_S`.
+
+SOURCE and TARGET are the URLs of a node in each cluster. SINCE_S is the Unix time at which the
+split began. With 0 all keys are copied, also those that the target has deleted.
+"""
+
+import sys
+
+from dynamo import SyncClient
+
+
+def copy_bucket(source_url: str, target_url: str, bucket: str, since_s: float) -> None:
+    """Write each key that has a value from `since_s` or later to the target, with all siblings."""
+    with SyncClient([source_url]) as stopped, SyncClient([target_url]) as live:
+        source, target = stopped.bucket(bucket), live.bucket(bucket)
+        source.set_properties({"r": 1})
+        for key in source.list_keys():
+            found = source.get(key)
+            # A read gives the time of a value in whole seconds.
+            if any(value.modified_at_ms >= int(since_s) * 1000 for value in found.values):
+                for value in found.values:
+                    target.put(key, value, context=found.context)
+
+
+if __name__ == "__main__":
+    copy_bucket(sys.argv[1], sys.argv[2], sys.argv[3], float(sys.argv[4]))
