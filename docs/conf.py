@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[1]
 
 project = html_title = "dynamo"
 extensions = ["myst_parser"]
-include_patterns = ["*.md", "docs/**.md"]
+include_patterns = ["*.md", "docs/**.md", "tests/simulation/README.md"]
 exclude_patterns = [".*", "site"]
 root_doc = "README"
 myst_heading_anchors = 4
@@ -38,7 +38,8 @@ def _add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
         linked = dict.fromkeys(re.findall(rf"\]\(({heading.lower()}/[\w-]+)\.md", section))
         source[0] += _contents(heading, [f"docs/{name}" for name in linked])
     design = sorted(f"docs/design/{path.stem}" for path in ROOT.glob("docs/design/*.md"))
-    source[0] += _contents("Project", ["CHANGELOG", "SECURITY", "CONTRIBUTING", "ARCHITECTURE"])
+    project_pages = ["CHANGELOG", "SECURITY", "CONTRIBUTING", "tests/simulation/README"]
+    source[0] += _contents("Project", [*project_pages, "ARCHITECTURE"])
     source[0] += _contents("Design", design)
 
 
