@@ -45,6 +45,7 @@ class Feature(enum.Enum):
 
     CONDITIONS_AT_ONE_NODE = 6, "a conditional write that one node decides"
     CONSISTENT_BUCKETS = 6, "a consistent bucket"
+    STORED_TREES = 6, "a stored hash tree"
 
     def __init__(self, level: int, title: str) -> None:
         self.level = level

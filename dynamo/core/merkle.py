@@ -25,6 +25,7 @@ above may lead to keys that do not differ, which their comparison shows, or miss
 which the next comparison finds.
 """
 
+import sys
 from array import array
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -78,6 +79,18 @@ class HashTree:
         self._leaves = array("Q", bytes(leaves * _DIGEST_BYTES))
         self._shift = POSITION_BITS + 1 - leaves.bit_length()
 
+    @classmethod
+    def from_bytes(cls, leaves: bytes) -> "HashTree":
+        """The inverse of `to_bytes`."""
+        tree = cls(len(leaves) // _DIGEST_BYTES)
+        tree._leaves = _little_endian(array("Q", leaves))
+        tree.root = tree.digest(0, len(tree._leaves))
+        return tree
+
+    def to_bytes(self) -> bytes:
+        """The digests of all leaves, little-endian."""
+        return _little_endian(self._leaves[:]).tobytes()
+
     def toggle(self, position: int, digest: int) -> None:
         """Add or remove a key's digest. For a changed key, pass the XOR of old and new."""
         self._leaves[position >> self._shift] ^= digest
@@ -92,6 +105,12 @@ class HashTree:
             bits //= 2
             folded = folded >> bits ^ folded & (1 << bits) - 1
         return folded
+
+
+def _little_endian(digests: "array[int]") -> "array[int]":
+    if sys.byteorder == "big":
+        digests.byteswap()
+    return digests
 
 
 class Span(NamedTuple):

@@ -163,6 +163,7 @@ class Node(Assembly):
             except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
                 log.error("a stored fact is not valid", extra={"reason": str(error)})
         self.reports.journal.changes.clear()  # facts loaded from disk are not new
+        self.stores.trees.restore()
         self.view.on_change.append(self._on_fact)
         self.view.on_return.append(self._versions.on_return)
         await check_old_address(
@@ -308,6 +309,7 @@ class Node(Assembly):
         self.broker.feed.close()
         await self.links.close()
         await self.stores.hints.close()
+        await self.tree_checkpointer.close()
         await self.stores.engine.close()
 
     def _on_fact(self, fact: Fact) -> None:

@@ -13,7 +13,15 @@ from operator import attrgetter
 import msgspec
 
 from dynamo.errors import Overloaded, StorageError
-from dynamo.storage.engine import KEY_BYTES_MAX, Batch, CommitCounts, OnCommit, RemovalBatch, Table
+from dynamo.storage.engine import (
+    KEY_BYTES_MAX,
+    TREES_PREFIX,
+    Batch,
+    CommitCounts,
+    OnCommit,
+    RemovalBatch,
+    Table,
+)
 
 _OPERATION_BYTES = 256
 """The memory of an operation besides its key and value: tuples, objects, a callback."""
@@ -31,11 +39,11 @@ def fits_in_queue(queued_bytes: int, size: int, bytes_max: int) -> bool:
 
 
 def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> int:
-    """How many bytes a batch adds to the data that `get` reads. `META` is not counted."""
+    """How many bytes a batch adds to the data that `get` reads. Metadata is not counted."""
     return sum(
         len(one.value or b"") - len(get(one.table, one.key) or b"")
         for one in batch
-        if one.table is not Table.META
+        if one.table is not Table.META or one.key.startswith(TREES_PREFIX)
     )
 
 

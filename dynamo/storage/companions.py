@@ -5,7 +5,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from dynamo.storage.engine import Operation
+from dynamo.storage.engine import OnCommit, Operation
 
 UNREAD: Final = b"unread"
 """A placeholder for the state of an object that is removed without being read."""
@@ -35,7 +35,7 @@ class ObjectChange(msgspec.Struct, gc=False):
     is_plain: bool = False
 
 
-OnQueued = Callable[[], None] | None
+OnQueued = Callable[[], OnCommit | None] | None
 
 
 class Companion(Protocol):
@@ -45,7 +45,8 @@ class Companion(Protocol):
         """Append this table's operations to the batch. `changes` has one change for each key.
 
         The engine may refuse the batch, so this must have no other effect. A returned function is
-        called as soon as the batch is queued.
+        called as soon as the batch is queued. What that returns is called when the commit has
+        ended, before anyone else is told.
         """
         ...
 

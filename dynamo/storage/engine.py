@@ -79,6 +79,9 @@ OnCommit = Callable[[StorageError | None], None]
 Reads do not show a batch that failed. It may still be found after a crash.
 """
 
+TREES_PREFIX = b"tree:"
+"""The rows of `META` that begin with this hold the hash trees. They count as data."""
+
 KEY_BYTES_MAX = 511
 """LMDB's limit. All engines have it, so that simulations run into it too."""
 

@@ -48,6 +48,7 @@ class ObjectReader:
         engine: Engine,
         partition_of: Callable[[bytes], int],
         on_loss: Callable[[bytes], None],
+        index: TreeIndex | None = None,
     ) -> None:
         """Read the objects of an engine.
 
@@ -55,11 +56,12 @@ class ObjectReader:
             engine: the storage engine.
             partition_of: the partition of an encoded key.
             on_loss: called with the storage key of each record that is found lost.
+            index: that of the hash trees, if they may have a journal.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        index = TreeIndex(engine, partition_of)
+        index = index or TreeIndex(engine, partition_of)
         self.large = LargeObjects(engine, index)
         self.fetcher = Fetcher(engine, self.large, index, self._storage_key)
         self._fetched = self.fetcher.states

@@ -54,7 +54,7 @@ from dynamo.storage.engine import (
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal
-from dynamo.storage.tree_index import state_digest
+from dynamo.storage.tree_index import TreeIndex, state_digest
 from dynamo.storage.unverified import UnverifiedKeys
 
 _TABLE = Table.OBJECTS
@@ -122,6 +122,7 @@ class ObjectStore(ObjectReader):
         rng: random.Random,
         companions: Sequence[Companion] = (),
         owner: str = "",
+        index: TreeIndex | None = None,
     ) -> None:
         """Serve the objects of an engine, as a new actor.
 
@@ -132,8 +133,9 @@ class ObjectStore(ObjectReader):
             companions: the tables that are updated together with the objects.
             owner: "cluster/node", which is hashed into the actors so that reports can find their
                 node.
+            index: that of the hash trees, if they may have a journal.
         """
-        super().__init__(engine, partition_of, self._mark_suspect)
+        super().__init__(engine, partition_of, self._mark_suspect, index)
         self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES), owner)
         self.space = FreeSpace(engine)
         self.chunks = ChunkStore(engine, self._storage_key, self.space)
@@ -405,9 +407,9 @@ class ObjectStore(ObjectReader):
             ObjectChange(storage_key, storage_key[PARTITION_BYTES:], UNREAD, b"", 1)
             for storage_key in lost
         ]
-        self._commit(changes, on_done, {})
         for storage_key in lost:
             self._mark_suspect(storage_key)
+        self._commit(changes, on_done, {})
 
     def collect_batch(
         self, keys: Collection[bytes], is_agreed: Callable[[bytes, bytes], bool], on_done: OnCommit
@@ -530,7 +532,8 @@ class ObjectStore(ObjectReader):
                 on_queued.append(self.unverified.along(changes, operations))
             self._engine.commit(operations, partial(self._ended, changes, followers))
             for queued in filter(None, on_queued):
-                queued()
+                if ended := queued():
+                    followers.append(ended)
             for change in changes:
                 pending[change.storage_key] = change.after, followers
                 change.before = b""  # frees the old state's memory

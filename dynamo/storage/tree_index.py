@@ -3,13 +3,15 @@
     storage key  partition (2 bytes) | position (4 bytes) | encoded key
     record       checksum | digest (8 bytes)
 
-An entry is stored in the batch of its object (`trees.py`). The trees are loaded from the index, and
-the keys below a leaf are listed from it.
+An entry is stored in the batch of its object (`trees.py`): here, or in a large store in the journal
+(`tree_journal.py`), which reads lay over the index. Trees without a snapshot are built from the
+index, and the keys below a leaf are listed from it.
 """
 
 import struct
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from dynamo.core.merkle import digest_of, position_of
@@ -19,11 +21,13 @@ from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
     after_prefix,
+    next_storage_key,
     partition_prefix,
     seal,
     storage_key_of,
     unseal,
 )
+from dynamo.storage.tree_journal import TreeJournal
 
 _TABLE = Table.TREES
 
@@ -61,12 +65,18 @@ class TreeEntry(NamedTuple):
 
 
 class TreeIndex:
-    """Reads the durable entries. Keys are encoded."""
+    """Reads the durable entries. Keys are encoded.
+
+    Attributes:
+        journal: has the newest entries.
+    """
 
     def __init__(self, engine: Engine, partition_of: Callable[[bytes], int]) -> None:
         """Read the index of an engine."""
+        self.journal = TreeJournal(engine)
         self._engine = engine
         self._partition_of = partition_of
+        self._stored_at = partial(engine.get, _TABLE)
 
     def storage_key(self, key: bytes) -> bytes:
         """The storage key of a key's entry; listings are in the order of storage keys."""
@@ -113,7 +123,9 @@ class TreeIndex:
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self._engine.get(_TABLE, self.storage_key(key)) is not None
+        storage_key = self.storage_key(key)
+        read = self._record_at if self.journal.is_on else self._stored_at
+        return read(storage_key) is not None
 
     def digest(self, key: bytes) -> int | None:
         """The digest in the durable entry of a key; None if there is no readable one.
@@ -122,7 +134,7 @@ class TreeIndex:
             StorageError: the disk cannot be read.
         """
         storage_key = self.storage_key(key)
-        record = self._engine.get(_TABLE, storage_key)
+        record = self._record_at(storage_key)
         return None if record is None else _entry(storage_key, record).digest
 
     def digests(self, keys: Sequence[bytes]) -> list[int]:
@@ -135,9 +147,7 @@ class TreeIndex:
             return []
         stop = after_prefix(self.storage_key(keys[-1])[:_PREFIX_BYTES])
         near: dict[bytes, int] = {}
-        for storage_key, record in self._engine.scan(
-            _TABLE, self.storage_key(keys[0]), stop, 2 * len(keys)
-        ):
+        for storage_key, record in self._rows(self.storage_key(keys[0]), stop, 2 * len(keys)):
             try:
                 key, digest = unseal(storage_key, _PREFIX_BYTES, record)
             except Corrupted:
@@ -148,7 +158,11 @@ class TreeIndex:
     def digests_in(self, partition: int, keys: Sequence[bytes]) -> list[int]:
         """As `digests`, for keys of one partition in any order."""
         storage_keys = [storage_key_in(partition, position_of(key), key) for key in keys]
-        return [*map(_digest, storage_keys, self._engine.get_all(_TABLE, storage_keys))]
+        records = self._engine.get_all(_TABLE, storage_keys)
+        if self.journal.is_on:
+            both = zip(map(self.journal.record_at, storage_keys), records, strict=True)
+            records = [stored if newer == b"" else newer for newer, stored in both]
+        return [*map(_digest, storage_keys, records)]
 
     def is_right(self, key: bytes, state: bytes | None) -> bool:
         """Whether the durable entry of a key matches this state.
@@ -157,13 +171,34 @@ class TreeIndex:
             StorageError: the disk cannot be read.
         """
         storage_key = self.storage_key(key)
-        record = self._engine.get(_TABLE, storage_key)
+        record = self._record_at(storage_key)
         if record is None or state is None:
             return record is state
         return _entry(storage_key, record).digest == state_digest(key, state)
 
+    def _record_at(self, storage_key: bytes) -> bytes | None:
+        record = self.journal.record_at(storage_key)
+        return self._stored_at(storage_key) if record == b"" else record
+
+    def _rows(self, start: bytes, stop: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
+        """As `Engine.scan`. With a journal it ends with the partition of `start`."""
+        if not self.journal.is_on:
+            return self._engine.scan(_TABLE, start, stop, limit)
+        stop = min(filter(None, (stop, after_prefix(start[:PARTITION_BYTES]))), default=None)
+        found: list[tuple[bytes, bytes]] = []
+        while len(found) < limit:
+            stored = dict(self._engine.scan(_TABLE, start, stop, limit))
+            # A damaged storage key may be out of order, and must not lead backwards.
+            end = next_storage_key(max(start, *stored)) if len(stored) == limit else stop
+            rows = sorted((stored | self.journal.records_between(start, end)).items())
+            found += [(key, record) for key, record in rows if record is not None]
+            if end is None or end == stop:
+                break
+            start = end
+        return found[:limit]
+
     def _scan(self, start: bytes, stop: bytes | None, limit: int) -> tuple[list[TreeEntry], bool]:
-        rows = self._engine.scan(_TABLE, start, stop, limit + 2)
+        rows = self._rows(start, stop, limit + 2)
         entries = [
             _entry(storage_key, record) for storage_key, record in rows if storage_key != start
         ]
@@ -191,6 +226,16 @@ def entry_for(storage_key: bytes, key: bytes, digest: int) -> Operation:
     return PutRow(
         _TABLE, storage_key, seal(storage_key, key, digest.to_bytes(_DIGEST_BYTES, "big"))
     )
+
+
+def digest_in(record: bytes | None) -> int:
+    """The digest in a record that is known to be sound; 0 for none."""
+    return int.from_bytes(record[-_DIGEST_BYTES:]) if record else 0
+
+
+def parts_of(storage_key: bytes) -> tuple[int, bytes]:
+    """The position and the encoded key in a storage key. A long key is cut, behind its bucket."""
+    return int.from_bytes(storage_key[PARTITION_BYTES:_PREFIX_BYTES]), storage_key[_PREFIX_BYTES:]
 
 
 def _digest(storage_key: bytes, record: bytes | None) -> int:

@@ -4,8 +4,9 @@ The disk has an index with an entry for each object, stored in the object's own 
 (`tree_index.py`). The trees above it are in memory: one for each partition and n, because two
 replicas of a partition share only the keys of buckets whose n makes both of them primaries.
 
-A partition's trees are loaded in the background, one page of the index at a time, while writes go
-on. This is right because:
+A large store also keeps snapshots of them, from which a start restores them (`tree_journal.py`).
+Trees without a snapshot are loaded in the background, one page of the index at a time, while writes
+go on. This is right because:
 
 1. A load begins with an empty commit, the barrier. Batches become durable in order, so all changes
    from before the load are on the disk once the barrier is.
@@ -25,7 +26,8 @@ from functools import partial
 
 from dynamo.core.ids import Bucket
 from dynamo.core.merkle import HashTree, leaves_of, position_of
-from dynamo.storage.companions import ObjectChange
+from dynamo.storage.bucket_ns import BucketNs
+from dynamo.storage.companions import ObjectChange, OnQueued
 from dynamo.storage.engine import (
     KEY_BYTES_MAX,
     DeleteRow,
@@ -36,13 +38,24 @@ from dynamo.storage.engine import (
     Table,
 )
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix
-from dynamo.storage.tree_index import TreeEntry, TreeIndex, entry_for, state_digest, storage_key_in
+from dynamo.storage.tree_index import (
+    TreeEntry,
+    TreeIndex,
+    digest_in,
+    entry_for,
+    parts_of,
+    state_digest,
+    storage_key_in,
+)
+from dynamo.storage.tree_snapshots import PartitionTrees, StoredTrees
 
-_COMPLETE_MARK = b"trees"
+COMPLETE_MARK = b"trees"
 _COMPLETE_VERSION = b"1"
 """Stored in `META` once all objects are indexed. A disk older than the index lacks it."""
 
-_BUCKETS_MAX = 10_000
+CHANGES_PER_CALL = 512
+"""`on_checkpoint_due` is called after this many changes."""
+
 _DOUBTS_MAX = 100
 """The most keys of a partition to recheck singly. With more, the whole partition is checked.
 """
@@ -52,17 +65,6 @@ _Toggle = tuple[bytes, int, int, bytes, int, int]
 """One change to a hash tree. A plain tuple for speed, since every write makes one.
 
 Key, partition, position, storage key, the XOR of old and new digest, new digest."""
-
-
-class _Trees(dict[int, HashTree]):
-    """The trees of one partition by n; those without keys are left out.
-
-    Attributes:
-        shares: additional trees for the buckets shared with other regions, by key prefix.
-    """
-
-    def __init__(self) -> None:
-        self.shares: dict[bytes, HashTree] = {}
 
 
 class _Load:
@@ -77,7 +79,7 @@ class _Load:
     __slots__ = ("changed", "last", "trees")
 
     def __init__(self, start: bytes) -> None:
-        self.trees = _Trees()
+        self.trees = PartitionTrees()
         self.last = start
         self.changed: dict[bytes, tuple[bytes, int, int]] = {}
 
@@ -87,8 +89,12 @@ class MerkleTrees:
 
     Attributes:
         index: reads what is on the disk.
+        stored: the snapshots on the disk.
+        n_of: how many replicas an encoded key has.
         on_suspect: called when there is something to check or to load.
+        on_checkpoint_due: called when a checkpoint may be due: after writes, loads and unloads.
         complete: every object has its entry in the index.
+        mended: how many partitions had trees that differed from their index.
     """
 
     def __init__(
@@ -97,14 +103,16 @@ class MerkleTrees:
         partitions: int,
         partition_of: Callable[[bytes], int],
         n_of: Callable[[Bucket], int],
+        n_vals_hash: Callable[[], bytes] = bytes,
     ) -> None:
-        """Start with no partition loaded.
+        """Read the journal, and start with no partition loaded.
 
         Args:
             engine: where objects and index are.
             partitions: the cluster's number of partitions.
             partition_of: the partition of an encoded key.
             n_of: how many replicas the keys of a bucket have.
+            n_vals_hash: changes whenever a result of `n_of` does.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -112,26 +120,39 @@ class MerkleTrees:
         self._engine = engine
         self._partitions = partitions
         self._partition_of = partition_of
-        self._n_of_bucket = n_of
-        self._ns: dict[bytes, int] = {}
-        self._was_n_cache_cleared = False
-        self._last_n = b"", 0  # the last bucket and its n: most keys repeat the bucket
-        self._n_vals_seen: set[int] = set()
-        self._shared: tuple[bytes, ...] = ()
+        self._ns = BucketNs(n_of)
+        self.n_of = self._ns.n_of
         self._leaves = leaves_of(partitions)
         self.index = TreeIndex(engine, partition_of)
-        self._loaded: dict[int, _Trees] = {}
+        self._journal = self.index.journal
+        self.stored = StoredTrees(engine, partitions, self._journal, self._ns, n_vals_hash)
+        self._loaded: dict[int, PartitionTrees] = {}
         self._loads: dict[int, _Load] = {}
-        self._keys = [0] * partitions  # key counts of the loaded and loading partitions
         self._suspects: dict[int, dict[bytes, None]] = {}
+        self._changes = 0
+        self.mended = 0
         self.on_suspect: list[Callable[[], None]] = []
-        self.complete = engine.get(Table.META, _COMPLETE_MARK) == _COMPLETE_VERSION
+        self.on_checkpoint_due: Callable[[], None] = lambda: None
+        is_marked = engine.get(Table.META, COMPLETE_MARK) == _COMPLETE_VERSION
+        self.complete = is_marked and not self._journal.is_damaged
+
+    def restore(self) -> None:
+        """Load the trees that have snapshots. To be called once the bucket properties are known."""
+        if not self.complete:
+            self._journal.void_snapshots()
+        for partition, trees, changes in self.stored.take_valid():
+            for storage_key, record, toggled in changes:
+                position, key = parts_of(storage_key)
+                self._toggle(trees, key, position, toggled, digest_in(record))
+            self._ns.seen.update(trees)
+            self._loaded[partition] = trees
 
     # -- in step with the objects ----------------------------------------------------------------
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
         """Append the hash tree index updates for these object changes to their batch."""
         toggles: list[_Toggle] = []
+        entries: list[Operation] = []
         for change in changes:
             key, storage_key = change.key, change.storage_key
             partition, position = storage_key[0] << 8 | storage_key[1], position_of(key)
@@ -140,24 +161,31 @@ class MerkleTrees:
             if change.before:
                 toggled ^= change.before_digest or state_digest(key, change.before)
             storage_key = storage_key_in(partition, position, key)
-            batch.append(entry_for(storage_key, key, digest))
+            entries.append(entry_for(storage_key, key, digest))
             toggles.append((key, partition, position, storage_key, toggled, digest))
-        return partial(self._queued, toggles)
+        if not self._journal.is_on:
+            batch += entries
+            return partial(self._queued, toggles, None)
+        both = zip(entries, toggles, strict=True)
+        row, on_queued = self._journal.make_row([(one.key, one.value, of[4]) for one, of in both])
+        batch.append(row)
+        return partial(self._queued, toggles, on_queued)
 
-    def _queued(self, toggles: list[_Toggle]) -> None:
+    def _queued(self, toggles: list[_Toggle], on_queued: OnQueued) -> OnCommit | None:
         for key, partition, position, storage_key, toggled, digest in toggles:
-            trees = self._loaded.get(partition)
-            if trees is not None:
-                self._toggle(trees, key, position, toggled)
-            elif (load := self._loads.get(partition)) is None:
+            self._changes += 1
+            if (trees := self._loaded.get(partition)) is not None:
+                self._toggle(trees, key, position, toggled, digest)
+            if partition not in self._loads:
                 continue
-            elif storage_key > load.last:
+            if storage_key > (load := self._loads[partition]).last:
                 load.changed[storage_key] = key, position, digest
-                continue
             else:
-                self._toggle(load.trees, key, position, toggled)
-            if toggled == digest or not digest:  # the key is new, or gone
-                self._keys[partition] += (toggled == digest) - (not digest)
+                self._toggle(load.trees, key, position, toggled, digest)
+        if self._changes >= CHANGES_PER_CALL:
+            self._changes = 0
+            self.on_checkpoint_due()
+        return on_queued and on_queued()
 
     def remembers(self, key: bytes) -> bool:
         """Whether the key has an entry, and so must have an object."""
@@ -173,7 +201,7 @@ class MerkleTrees:
 
     # -- what is in memory -----------------------------------------------------------------------
 
-    def trees_of(self, partition: int) -> "dict[int, HashTree] | None":
+    def trees_of(self, partition: int) -> PartitionTrees | None:
         """The trees of a partition by n, without those that have no keys; None if not loaded."""
         return self._loaded.get(partition)
 
@@ -188,52 +216,34 @@ class MerkleTrees:
 
     def share(self, prefixes: tuple[bytes, ...]) -> None:
         """Keep further trees for the keys with each of these prefixes."""
-        if prefixes != self._shared:
-            self._shared = prefixes
+        if prefixes != self.stored.shared:
+            self.stored.shared = prefixes
             self.unload(range(self._partitions))
 
     def keys(self) -> int | None:
         """How many keys there are, deleted ones included; None until all trees are loaded."""
-        return sum(self._keys) if len(self._loaded) == self._partitions else None
+        return self.loaded_keys() if len(self._loaded) == self._partitions else None
+
+    def loaded_keys(self) -> int:
+        """How many keys the loaded partitions have."""
+        return sum([trees.key_count for trees in self._loaded.values()])
 
     def ns(self) -> list[int]:
         """The sorted `n_val`s of all keys seen since the last change of bucket properties."""
-        return sorted(self._n_vals_seen)
-
-    def n_of(self, key: bytes) -> int:
-        """How many replicas an encoded key has."""
-        bucket_before, n_before = self._last_n
-        if bucket_before and key.startswith(bucket_before):
-            return n_before
-        type_end = 1 + key[0] if key else 0
-        bucket_end = type_end + 2 + int.from_bytes(key[type_end : type_end + 2], "big")
-        n = self._ns.get(key[:bucket_end])
-        if n is None:
-            if len(self._ns) >= _BUCKETS_MAX:
-                self._ns.clear()
-                self._was_n_cache_cleared = True
-            bucket = Bucket(key[1:type_end], key[type_end + 2 : bucket_end])
-            n = self._ns[key[:bucket_end]] = self._n_of_bucket(bucket)
-            self._n_vals_seen.add(n)
-        if bucket_end <= len(key):
-            self._last_n = key[:bucket_end], n
-        return n
+        return sorted(self._ns.seen)
 
     def properties_changed(self) -> None:
         """Load all trees anew if a bucket has another n now."""
-        known, self._ns = self._ns, {}
-        self._last_n = b"", 0
-        if self._was_n_cache_cleared or any(self.n_of(bucket) != n for bucket, n in known.items()):
-            self._ns = {}
-            self._last_n = b"", 0
-            self._was_n_cache_cleared = False
-            self._n_vals_seen = set()
+        if self._ns.is_partial or not self._ns.confirm(self._ns.by_bucket):
+            self._ns.clear()
             self.unload(range(self._partitions))
 
     # -- loading ---------------------------------------------------------------------------------
 
     def unload(self, partitions: Iterable[int]) -> None:
-        """Drop the trees of these partitions, to be loaded anew."""
+        """Drop the trees of these partitions, to be loaded anew, and void all snapshots."""
+        self._journal.void_snapshots()
+        self.on_checkpoint_due()
         for partition in partitions:
             self._loaded.pop(partition, None)
             self._loads.pop(partition, None)
@@ -247,10 +257,12 @@ class MerkleTrees:
         return [p for p in range(self._partitions) if p not in self._loaded]
 
     def begin_load(self, partitions: Iterable[int]) -> None:
-        """Note all changes in these partitions from now on. `barrier` has to be called next."""
+        """Note all changes in these partitions from now on. `barrier` has to be called next.
+
+        The trees of a partition that is loaded stay in use, and are replaced if they prove wrong.
+        """
         for partition in partitions:
             self._loads[partition] = _Load(partition_prefix(partition))
-            self._keys[partition] = 0
 
     def barrier(self, on_done: OnCommit) -> None:
         """Call `on_done` once all that was queued before is durable.
@@ -277,15 +289,22 @@ class MerkleTrees:
             if key is None or digest is None:
                 self.recheck([partition])
                 return False
-            self._toggle(load.trees, key, entry.position, digest)
-            self._keys[partition] += 1
+            self._toggle(load.trees, key, entry.position, digest, digest)
         if not more:
             for key, position, digest in load.changed.values():
-                self._toggle(load.trees, key, position, digest)
-                self._keys[partition] += bool(digest)
+                self._toggle(load.trees, key, position, digest, digest)
             del self._loads[partition]
-            self._loaded[partition] = load.trees
+            self._end_load(partition, load.trees)
         return more
+
+    def _end_load(self, partition: int, built: PartitionTrees) -> None:
+        held = self._loaded.get(partition)
+        if held is not None and not held.equals(built):
+            self.mended += 1
+            self.unload([partition])
+        self._loaded.setdefault(partition, built)
+        self.stored.renew_later(partition)
+        self.on_checkpoint_due()
 
     # -- what is wrong on disk --------------------------------------------------------------------
 
@@ -295,10 +314,12 @@ class MerkleTrees:
         Raises:
             Overloaded: too much waits for the disk.
         """
-        digest = state_digest(key, newest)
-        partition = self._partition_of(key)
-        self._engine.commit((entry_for(self.index.storage_key(key), key, digest),), on_done)
-        self.unload([partition])
+        self.unload([self._partition_of(key)])  # first, so that the gap precedes the row
+        entry = entry_for(self.index.storage_key(key), key, state_digest(key, newest))
+        if self._journal.is_on:
+            self._journal.commit([(entry.key, entry.value, 0)], on_done)
+        else:
+            self._engine.commit((entry,), on_done)
 
     def remove(self, entry: TreeEntry, on_done: OnCommit) -> None:
         """Remove an unreadable entry whose key is unknown.
@@ -315,7 +336,7 @@ class MerkleTrees:
         Raises:
             Overloaded: too much waits for the disk.
         """
-        self._engine.commit((PutRow(Table.META, _COMPLETE_MARK, _COMPLETE_VERSION),), on_done)
+        self._engine.commit((PutRow(Table.META, COMPLETE_MARK, _COMPLETE_VERSION),), on_done)
         self.complete = True
 
     def take_suspects(self) -> dict[int, list[bytes] | None]:
@@ -337,16 +358,20 @@ class MerkleTrees:
         for partition in partitions:
             self.mark_suspect(partition_prefix(partition))
 
-    def _toggle(self, trees: _Trees, key: bytes, position: int, digest: int) -> None:
-        for prefix in self._shared:
+    def _toggle(
+        self, trees: PartitionTrees, key: bytes, position: int, toggled: int, digest: int
+    ) -> None:
+        """Give a key a new digest, of which `toggled` is the XOR with the old one."""
+        for prefix in self.stored.shared:
             if key.startswith(prefix):
                 if prefix not in trees.shares:
                     trees.shares[prefix] = HashTree(self._leaves)
-                trees.shares[prefix].toggle(position, digest)
+                trees.shares[prefix].toggle(position, toggled)
         tree = trees.get(n := self.n_of(key))
         if tree is None:
             tree = trees[n] = HashTree(self._leaves)
-        tree.toggle(position, digest)
+        tree.toggle(position, toggled)
+        trees.key_count += (toggled == digest) - (not digest)  # the key is new, or gone
 
 
 def _keys_at(storage_keys: Collection[bytes]) -> list[bytes] | None:

@@ -9,6 +9,7 @@ from abc import ABC, abstractmethod
 from functools import partial
 
 from dynamo.core.backups import Backup, window_s
+from dynamo.core.features import Feature
 from dynamo.core.reports.holdings import Hints
 from dynamo.core.reports.wording import list_nodes
 from dynamo.node.assembly.foundation import Foundation
@@ -59,6 +60,7 @@ from dynamo.node.peers.large_states import LargeStateAnswers
 from dynamo.node.peers.senders import Senders
 from dynamo.node.placement.planner import Planner
 from dynamo.node.placement.voter import Voter
+from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog
 from dynamo.node.reports.keyspace import KeySampler
@@ -156,6 +158,13 @@ class Assembly(Foundation, ABC):
             settled_ms=lambda key: view.regions.settled_ms(key, time.settled_ms()),
         )
         self._versions.on_detached.append(stores.watch.removed_key)
+        self.tree_checkpointer = TreeCheckpointer(
+            stores.engine,
+            stores.trees,
+            stores.objects,
+            may_store=lambda: self._level_lock.level >= Feature.STORED_TREES.level,
+        )
+        self.upgrade.on_prepared.append(self.tree_checkpointer.wake)
         self._report_requests = ReportRequests(view, send, ctx.clock_s)
         self._ask_hints = partial(self._report_requests.ask, "hints", Hints)
         self.maintenance = Maintenance(
@@ -309,6 +318,7 @@ class Assembly(Foundation, ABC):
             self.removal,
             time,
             stores,
+            self.tree_checkpointer,
             self.replica,
             BatchAnswers(
                 self.replica,

@@ -3,7 +3,8 @@
 Records that nobody reads can be damaged for years. So a slow scan reads every object, which checks
 its checksum, compares it with its entry in the index of the trees, and looks for entries without an
 object. Wrong entries are corrected, and the trees of the partition are loaded again. Lost objects
-then show as differences to other replicas, and anti-entropy brings them back.
+then show as differences to other replicas, and anti-entropy brings them back. Trees that
+are stored are then built anew from the index, and compared.
 
 Keys and partitions that are in doubt, after a failed commit or a damaged record, are checked
 without waiting for the scan. So is everything on a disk from before the trees existed. Both checks
@@ -89,6 +90,11 @@ class Scrubber(Part):
                 "repaired entries of the index of the hash trees (Merkle trees)",
                 lambda: self.entries_repaired,
             ),
+            Count(
+                "trees_mended",
+                "partitions whose stored hash trees differed from their index, and were replaced",
+                lambda: self._trees.mended,
+            ),
             Gauge(
                 "trees_unloaded",
                 "partitions whose hash trees are not loaded",
@@ -128,6 +134,8 @@ class Scrubber(Part):
                     await self.scrub(partition)
                 for key in keys or ():
                     await self._check(key)
+                if self._trees.trees_of(partition) is not None:  # loaded before the check
+                    self._trees.unload([partition])
             except DynamoError:
                 self._trees.recheck([partition, *suspects])
                 raise
@@ -140,8 +148,30 @@ class Scrubber(Part):
             await committed(self._trees.barrier)
             for partition in partitions:
                 while self._trees.load_page(partition, ROWS_AT_ONCE):
-                    await self._pacer.admit(ROWS_AT_ONCE // 50, rate_min=LOAD_RATE_MIN / 50)
-                    await asyncio.sleep(0)  # an idle node's pacer admits faster than pages are read
+                    await self._pace_load()
+
+    async def _pace_load(self) -> None:
+        await self._pacer.admit(ROWS_AT_ONCE // 50, rate_min=LOAD_RATE_MIN / 50)
+        await asyncio.sleep(0)  # an idle node's pacer admits faster than pages are read
+
+    async def check_trees(self, partition: int) -> None:
+        """Build a partition's stored trees anew, replace them if they differ, and store them again.
+
+        Raises:
+            StorageError: the disk failed.
+            Overloaded: too many writes wait for the disk.
+        """
+        trees, held = self._trees, self._trees.trees_of(partition)
+        if held is None or not trees.index.journal.is_on:
+            return
+        trees.begin_load([partition])
+        try:
+            await committed(trees.barrier)
+            while trees.trees_of(partition) is held and trees.load_page(partition, ROWS_AT_ONCE):
+                await self._pace_load()
+        except DynamoError:
+            trees.unload([partition])
+            raise
 
     # -- the scan --------------------------------------------------------------------------------
 
@@ -153,6 +183,7 @@ class Scrubber(Part):
             due_s, rows_before = loop.time() + partition_s, self.rows
             try:
                 await self.scrub(partition, rate_max=rate)
+                await self.check_trees(partition)
             except DynamoError as error:
                 log.warning(
                     "a partition was not scrubbed",

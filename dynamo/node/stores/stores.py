@@ -4,7 +4,10 @@ They share one engine. Each write commits related changes in one batch: a copy, 
 trees, and its entry in the list of deleted keys (`storage/objects.py`).
 """
 
+import hashlib
 from collections.abc import Sequence
+
+import msgspec
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.facts import Fact
@@ -64,12 +67,16 @@ class Stores(Part):
             process=ctx.rng.getrandbits(63),
         )
         self.deleted = TombstoneStore(engine, partition_of, ctx.wall_ms, on_gone=self.watch.removed)
-        self.trees = MerkleTrees(engine, view.ring.partitions, partition_of, self._n_of)
+        self.trees = MerkleTrees(
+            engine, view.ring.partitions, partition_of, self._n_of, self._n_vals_hash
+        )
         self.terms = TermIndex(engine)
         self.promises = PromiseStore(engine, view.ring.partitions, _REDIS_KEY_PREFIX)
         companions = self.deleted, self.trees, self.terms, self.promises
         owner = f"{ctx.cluster.name}/{view.me}"
-        self.objects = ObjectStore(engine, partition_of, ctx.rng, companions, owner)
+        self.objects = ObjectStore(
+            engine, partition_of, ctx.rng, companions, owner, self.trees.index
+        )
         self.objects.is_flushed = view.generations.is_flushed
         self.objects.unverified.may_persist = lambda: view.level >= Feature.UNVERIFIED_KEYS.level
         view.on_change.append(self._apply_feature_level)
@@ -184,6 +191,11 @@ class Stores(Part):
         for state in hints.values():
             known = known.merge(decode_siblings(state))
         return known
+
+    def _n_vals_hash(self) -> bytes:
+        registry = self._view.properties
+        n_vals = sorted(registry.n_vals().now.items()), sorted(registry.types())
+        return hashlib.blake2b(msgspec.msgpack.encode(n_vals), digest_size=16).digest()
 
     def _n_of(self, bucket: Bucket) -> int:
         """The number of replicas of a bucket's keys."""

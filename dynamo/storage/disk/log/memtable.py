@@ -17,7 +17,10 @@ Row = tuple[bytes, bytes | None]
 _RUN_BYTES: Final = 2
 
 _DELETE_WEIGHT: Final = 16
-"""A delete fills a memtable as much as this many keys, because scans must step over it."""
+"""A delete fills a memtable as much as this many keys, because scans must step over it.
+
+Deletes in `META` count once: nearly all trim the journal of the hash trees, behind its scans.
+"""
 
 
 class _SortedKeys:
@@ -92,7 +95,7 @@ class Memtable:
                     size_bytes += len(key)
                 value = values[key] = operation.value
                 if value is None:
-                    self._deletes += 1
+                    self._deletes += operation.table is not Table.META
                 else:
                     size_bytes += len(value)
         self.size_bytes = size_bytes

@@ -1,0 +1,212 @@
+"""Checkpoints of the hash trees: keeps their journal short, so that a start reads little.
+
+The partitions take turns, one round for each `JOURNAL_BYTES` of rows. So the journal holds about
+that much, and memory half of its entries. `storage/tree_journal.py` has the argument.
+
+A checkpoint of some partitions has these steps, and a crash may come between any two:
+
+1. Take snapshots of their trees, and wait until the writes in them are durable.
+2. Store their entries in the index.
+3. Store the snapshots, without the trees if a gap has voided them meanwhile.
+4. Remove the rows that no snapshot lacks.
+
+Where space is short, the journal is emptied from its beginning instead, in small batches that may
+use the reserve. That gives its space back, and voids the snapshots.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import filterfalse
+from typing import Final
+
+from dynamo.errors import DynamoError
+from dynamo.node.calls import committed
+from dynamo.node.part import Job, Part
+from dynamo.node.tasks import woken
+from dynamo.storage import tree_journal
+from dynamo.storage.engine import Batch, DeleteRow, Engine, Operation, RemovalBatch, Table
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.records import next_storage_key
+from dynamo.storage.tree_journal import row_key
+from dynamo.storage.tree_snapshots import (
+    HEADER_KEY,
+    TreeSnapshot,
+    row_of,
+    snapshot_key,
+    take_snapshot,
+)
+from dynamo.storage.trees import COMPLETE_MARK, MerkleTrees
+
+log = logging.getLogger(__name__)
+
+KEYS_MIN = 2**17
+"""A node begins a journal at this many keys. A smaller index is read in a second or two, and each
+of its pages takes many writes at once."""
+
+JOURNAL_BYTES = 24 * 2**20
+"""About 450,000 entries with short keys. With half as many, a round would write the whole index of
+four million keys twice as often, which costs each write 700 bytes more."""
+
+ROWS_AT_ONCE = 256
+"""The rows of one commit, for each turn that is due. So checkpoints keep up with any writer."""
+
+_TURNS_MAX: Final = 256
+_TURNS_AT_ONCE_MAX: Final = 32
+_PAGE_BYTES: Final = 2**20
+_SHORT_ROWS_AT_ONCE: Final = 16
+_SHORT_PAGE_BYTES: Final = 2**16
+
+PAUSE_S: Final = 0.05
+"""The pause between checkpoints that only replace void snapshots."""
+
+RETRY_S: Final = 1.0
+CLOSE_S_MAX: Final = 5.0
+
+_Row = tuple[bytes, bytes]
+
+
+class TreeCheckpointer(Part):
+    """Begins the journal of a node that is large enough, and makes its checkpoints."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        trees: MerkleTrees,
+        objects: ObjectStore,
+        may_store: Callable[[], bool],
+    ) -> None:
+        """`may_store` says whether the releases that know no journal are locked out."""
+        self._engine = engine
+        self._trees = trees
+        self._journal = trees.index.journal
+        self._objects = objects
+        self._may_store = may_store
+        self._partitions = len(trees.stored.numbers)
+        self._turns = min(self._partitions, _TURNS_MAX)
+        self._header_row: Operation | None = None
+        self._trimmed = tree_journal.PREFIX  # no row is before this storage key
+        self._is_due = asyncio.Event()
+        self.wake = trees.on_checkpoint_due = self._is_due.set
+        self._turn_bytes = JOURNAL_BYTES // self._turns
+        self._journal.new_bytes = max(self._journal.new_bytes - JOURNAL_BYTES, 0)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"tree checkpoints": self.step}
+
+    async def step(self) -> None:
+        """Wait until a checkpoint may be due, and make it."""
+        await self._is_due.wait()
+        self._is_due.clear()
+        if not self._journal.is_on:
+            if not self._may_store() or self._trees.loaded_keys() < KEYS_MIN:
+                return
+            self._journal.is_on = True
+        try:
+            if self._objects.has_free_space:
+                await self._checkpoint_due()
+                return
+            if not await self._drain():
+                await woken(self._is_due, RETRY_S)
+        except DynamoError as error:
+            log.debug("the hash trees are not stored yet", extra={"reason": str(error)})
+            await asyncio.sleep(RETRY_S)
+        self.wake()
+
+    async def close(self) -> None:
+        """Empty the journal if that is quick, for the next start and for `dynamo compact`."""
+        if self._journal.is_on and self._objects.has_free_space and not self._engine.failure:
+            with suppress(DynamoError, TimeoutError):
+                async with asyncio.timeout(CLOSE_S_MAX):
+                    for first in range(0, self._partitions, _TURNS_MAX):
+                        some = range(self._partitions)[first : first + _TURNS_MAX]
+                        await self.checkpoint(some, _TURNS_AT_ONCE_MAX)
+
+    async def _checkpoint_due(self) -> None:
+        trees, per_turn = self._trees, -(-self._partitions // self._turns)
+        if turns := min(self._journal.new_bytes // self._turn_bytes, _TURNS_AT_ONCE_MAX):
+            oldest = sorted(range(self._partitions), key=trees.stored.numbers.__getitem__)
+            await self.checkpoint(oldest[: turns * per_turn], turns)
+            self._journal.new_bytes -= turns * self._turn_bytes
+        elif unsaved := self._without_snapshot()[: _TURNS_AT_ONCE_MAX // 4 * per_turn]:
+            await self.checkpoint(unsaved, 1)
+            await asyncio.sleep(PAUSE_S)
+        else:
+            return
+        self.wake()
+
+    async def checkpoint(self, partitions: Sequence[int], turns: int = 1) -> None:
+        """Store the entries and the trees of some partitions.
+
+        Raises:
+            StorageError: the disk failed, or is full.
+            Overloaded: too many writes wait for the disk.
+        """
+        trees, journal, rows_max = self._trees, self._journal, turns * ROWS_AT_ONCE
+        number = journal.next_number
+        snapshots = {one: take_snapshot(number, trees.trees_of(one)) for one in partitions}
+        await committed(trees.barrier)
+        storage_keys = [key for one in partitions for key in journal.storage_keys_in(one)]
+        for at in range(0, len(storage_keys), rows_max):
+            await self._store_entries(journal.index_rows(storage_keys[at : at + rows_max]))
+        if number < journal.valid_from:
+            snapshots = dict.fromkeys(partitions, TreeSnapshot(number))
+        batch: list[Operation] = [row_of(snapshot_key(p), one) for p, one in snapshots.items()]
+        if (header_row := row_of(HEADER_KEY, trees.stored.header())) != self._header_row:
+            batch.append(header_row)
+        await self._commit(batch + self._incompleteness())
+        self._header_row = header_row
+        trees.stored.note_stored(snapshots)
+        stop = row_key(min(trees.stored.numbers))
+        while old := await self._first_rows(stop, 4 * rows_max, _PAGE_BYTES):
+            await self._remove_rows(old)
+
+    async def _drain(self) -> bool:
+        """Move the first rows of the journal to the index; returns whether it was a full page."""
+        journal = self._journal
+        journal.new_bytes = 0
+        rows = await self._first_rows(row_key(journal.next_number), ROWS_AT_ONCE, _SHORT_PAGE_BYTES)
+        if not rows:
+            return False
+        entries = journal.index_rows(journal.storage_keys_of(rows))
+        stores = [
+            self._store_entries(RemovalBatch(entries[at : at + _SHORT_ROWS_AT_ONCE]))
+            for at in range(0, len(entries), _SHORT_ROWS_AT_ONCE)
+        ]
+        for outcome in await asyncio.gather(*stores, return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
+        journal.void_snapshots()
+        self._header_row = None
+        await self._remove_rows(rows, [DeleteRow(Table.META, HEADER_KEY), *self._incompleteness()])
+        return len(rows) == ROWS_AT_ONCE or sum(len(row[1]) for row in rows) > _SHORT_PAGE_BYTES
+
+    def _without_snapshot(self) -> list[int]:
+        """The loaded partitions that a start would not restore."""
+        invalid = filterfalse(self._trees.stored.is_valid, range(self._partitions))
+        return [partition for partition in invalid if self._trees.trees_of(partition) is not None]
+
+    def _incompleteness(self) -> list[Operation]:
+        """What tells the next start to check the index, when a damaged row no longer can."""
+        return [] if self._trees.complete else [DeleteRow(Table.META, COMPLETE_MARK)]
+
+    async def _first_rows(self, stop: bytes, limit: int, bytes_max: int) -> list[_Row]:
+        engine, start = self._engine, self._trimmed
+        if start >= stop:
+            return []
+        rows = engine.scan(Table.META, start, stop, limit, bytes_max)
+        # A damaged storage key may be out of order, and must not lead backwards.
+        return [row for row in rows if row[0] >= start]
+
+    async def _store_entries(self, entries: Batch) -> None:
+        await self._commit(entries)
+        self._journal.forget(entries)
+
+    async def _remove_rows(self, rows: Sequence[_Row], further: Batch = ()) -> None:
+        await self._commit([*(DeleteRow(Table.META, key) for key, _ in rows), *further])
+        self._trimmed = next_storage_key(rows[-1][0])
+
+    async def _commit(self, batch: Batch) -> None:
+        await committed(partial(self._engine.commit, batch))

@@ -1,0 +1,196 @@
+"""The stored hash trees: a snapshot of each partition, and a header for all of them.
+
+    storage key  "tree:s" | partition (2 bytes), or "tree:h"     in the table `META`
+    record       checksum | MessagePack: a `TreeSnapshot`, or the `SnapshotHeader`
+
+`tree_journal.py` says why a snapshot and the journal give the trees after any crash. A record that
+is missing or damaged only means that the trees are built from the index.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final, TypeVar
+
+import msgspec
+import zstandard
+
+from dynamo.core.merkle import HashTree
+from dynamo.errors import Corrupted
+from dynamo.storage.bucket_ns import BucketNs
+from dynamo.storage.engine import TREES_PREFIX, Engine, PutRow, Table
+from dynamo.storage.records import after_prefix, partition_prefix, seal, unseal
+from dynamo.storage.tree_journal import IndexChange, TreeJournal
+
+HEADER_KEY: Final = TREES_PREFIX + b"h"
+PREFIX: Final = TREES_PREFIX + b"s"
+
+_T = TypeVar("_T")
+
+
+class PartitionTrees(dict[int, HashTree]):
+    """The trees of one partition by n; those that never had a key are left out.
+
+    Attributes:
+        shares: additional trees for the buckets shared with other regions, by key prefix.
+        key_count: the number of its keys.
+    """
+
+    def __init__(self) -> None:
+        self.shares: dict[bytes, HashTree] = {}
+        self.key_count = 0
+
+    def equals(self, other: "PartitionTrees") -> bool:
+        """Whether both have the same leaves and the same number of keys."""
+        return take_snapshot(0, self) == take_snapshot(0, other)
+
+
+class TreeSnapshot(msgspec.Struct, array_like=True):
+    """The trees of a partition at one point of the journal. The index has all earlier rows.
+
+    Attributes:
+        first_lacking: the number of the first row of the journal that it lacks.
+        key_count: the number of keys; None if the trees were not loaded, and are left out.
+        by_n: the leaves of each tree that has keys, 8 bytes each, compressed by Zstandard.
+        by_share: the same for the shared buckets.
+    """
+
+    first_lacking: int = 0
+    key_count: int | None = None
+    by_n: dict[int, bytes] = {}
+    by_share: dict[bytes, bytes] = {}
+
+    def to_trees(self) -> PartitionTrees:
+        """The trees that it holds."""
+        trees = PartitionTrees()
+        trees.update(_unpacked(self.by_n))
+        trees.shares, trees.key_count = _unpacked(self.by_share), self.key_count or 0
+        return trees
+
+
+class SnapshotHeader(msgspec.Struct, array_like=True):
+    """What decided in which trees the keys of the snapshots are.
+
+    Attributes:
+        valid_from: see `TreeJournal`.
+        shared: the key prefixes that have trees of their own.
+        n_by_bucket: the n of each encoded bucket.
+        n_vals_hash: None, or if there are too many buckets to name, a hash of all `n_val`s.
+    """
+
+    valid_from: int
+    shared: tuple[bytes, ...]
+    n_by_bucket: dict[bytes, int]
+    n_vals_hash: bytes | None
+
+
+class StoredTrees:
+    """Reads the snapshots at a start, and knows which are due.
+
+    Attributes:
+        shared: the key prefixes that have trees of their own.
+        numbers: `first_lacking` of each partition's snapshot.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        partitions: int,
+        journal: TreeJournal,
+        ns: BucketNs,
+        n_vals_hash: Callable[[], bytes],
+    ) -> None:
+        """Read the snapshots, and replay the journal. Raises `StorageError`."""
+        self.shared: tuple[bytes, ...] = ()
+        self._journal = journal
+        self._ns = ns
+        self._n_vals_hash = n_vals_hash
+        self._header = _decoded(HEADER_KEY, engine.get(Table.META, HEADER_KEY), SnapshotHeader)
+        self._found = _read_snapshots(engine, partitions)
+        self.numbers = [snapshot.first_lacking for snapshot in self._found]
+        self._with_trees: set[int] = set()
+        journal.is_on = self._header is not None or any(self.numbers)
+        journal.valid_from = self._header.valid_from if self._header else 0
+        self._lacking = journal.replay(self.numbers)
+        self._number_at_start = journal.next_number
+
+    def take_valid(self) -> Iterator[tuple[int, PartitionTrees, list[IndexChange]]]:
+        """The partitions with valid snapshots: each with its trees, and the changes they lack."""
+        header, found, lacking, journal = self._header, self._found, self._lacking, self._journal
+        self._header, self._found, self._lacking = None, [], {}
+        if (
+            header is None
+            or journal.next_number != self._number_at_start
+            or header.n_vals_hash not in (None, self._n_vals_hash())
+            or not self._ns.confirm(header.n_by_bucket)
+        ):
+            journal.void_snapshots()
+            return
+        self.shared = header.shared
+        self._ns.is_partial |= header.n_vals_hash is not None
+        for partition, snapshot in enumerate(found):
+            if snapshot.key_count is not None and snapshot.first_lacking >= journal.valid_from:
+                self._with_trees.add(partition)
+                yield partition, snapshot.to_trees(), lacking.get(partition, [])
+
+    def is_valid(self, partition: int) -> bool:
+        """Whether a start would restore the trees of a partition."""
+        return partition in self._with_trees and self.numbers[partition] >= self._journal.valid_from
+
+    def renew_later(self, partition: int) -> None:
+        """Count a partition's snapshot as invalid until the next is stored."""
+        self._with_trees.discard(partition)
+
+    def header(self) -> SnapshotHeader:
+        """The header for the snapshots that were taken since the last gap."""
+        n_vals_hash = self._n_vals_hash() if self._ns.is_partial else None
+        n_by_bucket = {} if self._ns.is_partial else self._ns.by_bucket
+        return SnapshotHeader(self._journal.valid_from, self.shared, n_by_bucket, n_vals_hash)
+
+    def note_stored(self, snapshots: Mapping[int, TreeSnapshot]) -> None:
+        """Note that the snapshots of some partitions are durable."""
+        self._with_trees -= snapshots.keys()
+        for partition, snapshot in snapshots.items():
+            self.numbers[partition] = snapshot.first_lacking
+            if snapshot.key_count is not None:
+                self._with_trees.add(partition)
+
+
+def take_snapshot(first_lacking: int, trees: PartitionTrees | None) -> TreeSnapshot:
+    """A snapshot of trees that hold exactly the rows before `first_lacking`."""
+    if trees is None:
+        return TreeSnapshot(first_lacking)
+    return TreeSnapshot(first_lacking, trees.key_count, _packed(trees), _packed(trees.shares))
+
+
+def snapshot_key(partition: int) -> bytes:
+    """The storage key of a partition's snapshot."""
+    return PREFIX + partition_prefix(partition)
+
+
+def row_of(storage_key: bytes, content: TreeSnapshot | SnapshotHeader) -> PutRow:
+    """The operation that stores a snapshot or the header."""
+    return PutRow(Table.META, storage_key, seal(storage_key, b"", msgspec.msgpack.encode(content)))
+
+
+def _read_snapshots(engine: Engine, partitions: int) -> list[TreeSnapshot]:
+    """Each partition's snapshot, or an empty one. Raises `StorageError`."""
+    records = dict(engine.scan(Table.META, PREFIX, after_prefix(PREFIX), partitions))
+    empty = TreeSnapshot()
+    return [
+        (records and _decoded(key := snapshot_key(p), records.get(key), TreeSnapshot)) or empty
+        for p in range(partitions)
+    ]
+
+
+def _decoded(storage_key: bytes, record: bytes | None, kind: type[_T]) -> _T | None:
+    try:
+        return msgspec.msgpack.decode(unseal(storage_key, 0, record or b"")[1], type=kind)
+    except (Corrupted, msgspec.DecodeError):
+        return None
+
+
+def _packed(trees: dict[_T, HashTree]) -> dict[_T, bytes]:
+    return {name: zstandard.compress(one.to_bytes(), 1) for name, one in trees.items() if one.root}
+
+
+def _unpacked(packed: dict[_T, bytes]) -> dict[_T, HashTree]:
+    return {name: HashTree.from_bytes(zstandard.decompress(one)) for name, one in packed.items()}
