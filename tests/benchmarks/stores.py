@@ -19,6 +19,7 @@ from dynamo.storage.engine import Table
 from dynamo.storage.hints.hint_format import HintRow, hint_storage_key, replacing
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, unseal
 from dynamo.storage.tree_index import entry_for, state_digest, storage_key_in
+from dynamo.storage.tree_snapshots import HEADER_KEY
 from tests.unit.resp.talk import connected
 
 _SAMPLES = (b"sample:lasting", b"sample:expires")
@@ -30,7 +31,10 @@ async def stopped(cluster, stays_down=None):
     nodes = cluster.nodes.values()
     await asyncio.gather(*(node.stop(120) for node in nodes))
     with ExitStack() as opened:
-        yield {node.node_id: opened.enter_context(_store_of(node)) for node in nodes}
+        stores = {node.node_id: opened.enter_context(_store_of(node)) for node in nodes}
+        yield stores
+        for store in stores.values():  # the stored hash trees are out of date
+            _void_snapshots(store)
     nodes = [node for node in nodes if node.node_id != stays_down]
     await asyncio.gather(*(node.restart() for node in nodes))
     await cluster.connected()
@@ -43,6 +47,11 @@ async def stopped(cluster, stays_down=None):
 def _store_of(node):
     [data] = node.settings_path.parent.rglob("data.mdb")
     return lmdb.open(str(data.parent), map_size=2**40, max_dbs=32, sync=False)
+
+
+def _void_snapshots(store):
+    with store.begin(store.open_db(Table.META.encode()), write=True) as writing:
+        writing.delete(HEADER_KEY)
 
 
 async def preload(cluster, keys, *, value_bytes=200, ttl_s=86_400, name=b"k", hinted=None):

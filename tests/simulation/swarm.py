@@ -42,6 +42,7 @@ from tests.simulation.regions import trial as of_regions
 from tests.simulation.support import trial as of_cluster
 from tests.simulation.support.chunks import chunks_of_seed
 from tests.simulation.support.plans import NAMED_SEEDS, draw, draw_for
+from tests.simulation.support.stored_trees import trees_of_seed
 from tests.simulation.support.trial import Result
 
 ORDER, CONDITIONS, GUARDS = "order", "conditions", "guards"
@@ -58,8 +59,8 @@ def run(
     replay = f"python -m tests.simulation.swarm --seed {seed}"
     replay += " --regions" * regions + f" --only {only}" * bool(only)
     try:
-        with chunks_of_seed(seed):
-            result = _run(seed, regions=regions, only=only, keep_all=keep_all)
+        with chunks_of_seed(seed), trees_of_seed(seed) as trees_judge:
+            result = trees_judge.add_to(_run(seed, regions=regions, only=only, keep_all=keep_all))
     except Exception as error:
         error.add_note(f"replay: {replay}")
         raise

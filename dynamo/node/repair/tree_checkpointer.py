@@ -130,7 +130,7 @@ class TreeCheckpointer(Part):
             oldest = sorted(range(self._partitions), key=trees.stored.numbers.__getitem__)
             await self.checkpoint(oldest[: turns * per_turn], turns)
             self._journal.new_bytes -= turns * self._turn_bytes
-        elif unsaved := self._without_snapshot()[: _TURNS_AT_ONCE_MAX // 4 * per_turn]:
+        elif unsaved := self._without_snapshot()[: _TURNS_AT_ONCE_MAX * per_turn]:
             await self.checkpoint(unsaved, 1)
             await asyncio.sleep(PAUSE_S)
         else:

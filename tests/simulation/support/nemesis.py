@@ -31,8 +31,9 @@ from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import SUPERVISED_S, Machine, World
 from dynamo.core.ids import NodeId
-from dynamo.storage.engine import Table
+from dynamo.storage.engine import TREES_PREFIX, Table
 from dynamo.storage.memory_engine import Fault as DiskFault
+from dynamo.storage.records import after_prefix
 from tests.simulation.support.full_disks import FULL_IN_MOVE, fill_in_move, run_short
 from tests.simulation.support.sickness import SICKNESS, fall_sick
 
@@ -47,7 +48,7 @@ SHORT, RESTART = "short", "restart"
 
 
 ROTTING = (Table.OBJECTS, Table.TREES, Table.HINTS, Table.HINT_ORDER, Table.TOMBSTONES)
-"""Where records rot. What is in `META` is written anew at every start or change."""
+"""Where records rot. The stored trees do too; the rest of `META` is often written anew."""
 
 LIE_S_MAX = 4.0
 """A disk that goes back by more than a tombstone takes to be collected brings the value back.
@@ -376,6 +377,9 @@ class Nemesis:
             for key in rng.sample(keys, min(len(keys), rng.randint(1, 5))):
                 self._world.corrupt(machine.name, table, key, rng)
                 rotted += 1
+        of_trees = machine.disk.scan(Table.META, TREES_PREFIX, after_prefix(TREES_PREFIX), 10**6)
+        if of_trees and rng.random() < 0.5:
+            self._world.corrupt(machine.name, Table.META, rng.choice(of_trees)[0], rng)
         return rotted > 0
 
     # -- helpers -----------------------------------------------------------------------------------

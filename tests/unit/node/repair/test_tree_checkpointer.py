@@ -1,0 +1,272 @@
+"""Whatever happens, a start restores only right trees; and usually it restores all."""
+
+import asyncio
+import random
+from unittest.mock import patch
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from dynamo.core import merkle
+from dynamo.node.pacing import Pacer
+from dynamo.node.repair.scrubber import Scrubber
+from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
+from dynamo.storage import bucket_ns, tree_journal, tree_snapshots
+from dynamo.storage.engine import TREES_PREFIX, Table
+from dynamo.storage.memory_engine import Fault, MemoryEngine
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.records import after_prefix
+from tests.planted.tree_bugs import replay_ignores_gaps
+from tests.search import sized
+from tests.simulation.support.stored_trees import restored, small_journal, wrong_partitions
+from tests.unit.node.repair.test_scrubber import (
+    KEYS,
+    LONG,
+    PARTITIONS,
+    RING,
+    Kept,
+    act,
+    keys,
+    simulate,
+)
+from tests.unit.storage.samples import A, blind, key, state, write_one
+
+JOURNAL_BYTES = 2**12
+MANY = [key(b"m%d" % number) for number in range(400)]
+
+
+class Stored(Kept):
+    """A node's stores with a checkpointer."""
+
+    n_vals_hash = b""
+    may_store = True
+
+    def _open(self):
+        self.engine = MemoryEngine(self.disk, delay_s=lambda: 0.0001)
+        self.trees = trees = self.restored(self.engine)
+        self.store = ObjectStore(self.engine, RING.partition_of, self.rng, [trees], "", trees.index)
+        pacer = Pacer(asyncio.get_running_loop().time, p99_s_max=1)
+        pacer.rate = 1e6
+        self.scrubber = Scrubber(trees, self.store, pacer, partitions=PARTITIONS)
+        self.checkpointer = TreeCheckpointer(self.engine, trees, self.store, lambda: self.may_store)
+        self.task = asyncio.gather(self._keep_loaded(), self._keep_stored())
+        self.task.add_done_callback(asyncio.Future.exception)
+
+    async def _keep_stored(self):
+        while True:
+            await self.checkpointer.step()
+
+    def restored(self, engine):
+        n_vals = lambda bucket: self.n_of(bucket), lambda: self.n_vals_hash
+        return restored(engine, PARTITIONS, RING.partition_of, *n_vals)
+
+    def wrongs(self):
+        """What a start would get wrong after a power cut now."""
+        engine = MemoryEngine(self.disk)
+        return wrong_partitions(engine, self.restored(engine), PARTITIONS)
+
+    def rows(self, prefix):
+        return self.disk.scan(Table.META, prefix, after_prefix(prefix), 10**6)
+
+    async def filled(self, names=KEYS):
+        await asyncio.sleep(1)
+        for name in names:
+            await self.merge(name, state(A, b"x"))
+        await asyncio.sleep(1)
+
+
+def run(scenario, journal_bytes=JOURNAL_BYTES):
+    async def main(_loop):
+        kept = Stored()
+        try:
+            return await scenario(kept)
+        finally:
+            kept.task.cancel()
+
+    with small_journal(journal_bytes, 2), patch.object(merkle, "LEAVES_IN_ALL", 2**8):
+        return simulate(main)
+
+
+actions = st.one_of(
+    st.tuples(st.sampled_from(["write", "write", "merge", "forget", "damage"]), keys),
+    st.tuples(st.sampled_from(["fail", "wait", "settle", "crash", "unload"]), st.none()),
+    st.tuples(st.sampled_from(["commit", "commit", "commit", "short", "n", "share"]), st.none()),
+)
+
+
+@given(st.lists(actions, max_size=50), st.sampled_from([2**8, 2**11]))
+@settings(max_examples=sized(40, thorough=1500), deadline=None)
+def test_a_power_cut_at_any_moment_leaves_the_trees_of_a_rebuild(history, journal_bytes):
+    async def scenario(kept):
+        await kept.filled(KEYS[::3])
+        for turn, (what, name) in enumerate(history):
+            if what == "commit":
+                await asyncio.sleep(0.00011)
+            elif what == "short":
+                kept.disk.bytes_max ^= 2**40 | 2**20
+            elif what == "n":
+                kept.n_of = lambda bucket, turn=turn: 1 + (len(bucket.bucket) + turn) % 3
+                kept.trees.properties_changed()
+            elif what == "share":
+                kept.trees.share((KEYS[0][:-2],) * (turn % 2))
+            else:
+                await act(kept, (what, name), turn)
+            assert kept.wrongs() == []
+        await asyncio.sleep(15)
+        assert kept.wrongs() == wrong_partitions(kept.engine, kept.trees, PARTITIONS) == []
+        assert kept.trees.unloaded() == []
+
+    run(scenario, journal_bytes)
+
+
+def test_a_start_reads_no_entry_of_the_index_and_a_bounded_journal():
+    async def scenario(kept):
+        await kept.filled(MANY + LONG)
+        assert sum(len(record) for _, record in kept.rows(tree_journal.PREFIX)) < 2 * JOURNAL_BYTES
+        engine, read = MemoryEngine(kept.disk), set()
+        for name in "get", "scan":
+            right = getattr(engine, name)
+            setattr(engine, name, lambda table, *a, r=right: read.add(table) or r(table, *a))
+        assert kept.restored(engine).keys() == len(MANY + LONG)
+        assert (read, kept.wrongs()) == ({Table.META}, [])
+
+    run(scenario)
+
+
+def test_listings_merge_the_journal_with_the_index_on_the_disk():
+    async def scenario(kept):
+        await kept.filled(MANY[:100])
+        await kept.checkpointer.close()
+        await kept.filled(MANY[100:150])
+        for name in MANY[:75]:
+            kept.store.forget(name, state(A, b"x"), lambda error: None)
+        await kept.settled()
+        index, listed = kept.trees.index, []
+        assert kept.disk.count(Table.TREES) == 100
+        for partition in range(PARTITIONS):
+            after, more = b"", True
+            while more:
+                entries, more = index.page(partition, after, 2)
+                listed += [entry.key for entry in entries]
+                after = entries[-1].storage_key
+        assert listed == sorted(MANY[75:150], key=index.storage_key)
+        held = [name in listed for name in MANY]
+        assert [*map(index.holds, MANY)] == [*map(bool, index.digests(MANY))] == held
+        first = [name for name in MANY if RING.partition_of(name) == 0]
+        assert index.digests_in(0, first) == index.digests(first)
+
+    run(scenario, 2**20)
+
+
+def test_a_write_that_builds_on_a_refused_one_voids_the_snapshots():
+    async def scenario(kept):
+        await kept.filled()
+        kept.engine.fail_next_commit(Fault.FULL)
+        for value in b"refused", b"stored":
+            write_one(kept.store, KEYS[0], blind(value), lambda error: None)
+        await asyncio.sleep(0.00011)
+        return kept.wrongs()
+
+    assert run(scenario, 2**20) == []
+    with replay_ignores_gaps():
+        assert run(scenario, 2**20)
+
+
+@pytest.mark.parametrize(
+    "prefix", [tree_journal.PREFIX, tree_snapshots.PREFIX, tree_snapshots.HEADER_KEY]
+)
+def test_damaged_rows_are_replaced_after_a_start(prefix):
+    async def scenario(kept):
+        await kept.filled()
+        kept.disk.corrupt(Table.META, kept.rows(prefix)[-1][0], random.Random(1))
+        kept.crash(0)
+        assert kept.trees.unloaded()
+        await asyncio.sleep(5)
+        kept.crash(0)
+        assert (kept.trees.keys(), kept.wrongs()) == (len(KEYS), [])
+
+    run(scenario, 2**20)
+
+
+def test_the_scrubber_replaces_a_wrong_tree_and_its_snapshot_and_leaves_right_ones_in_use():
+    async def scenario(kept):
+        await kept.filled()
+        kept.trees.trees_of(0)[3].toggle(1, 1)
+        await kept.checkpointer.close()
+        kept.crash(0)
+        right = kept.trees.trees_of(1)
+        assert kept.wrongs()
+        await kept.scrubber.scan()
+        assert (kept.trees.mended, kept.trees.trees_of(1) is right) == (1, True)
+        kept.crash(0)
+        assert (kept.trees.keys(), kept.wrongs()) == (len(KEYS), [])
+
+    with patch("dynamo.node.repair.scrubber.ROUND_S_MIN", 8):
+        run(scenario)
+
+
+@pytest.mark.parametrize("buckets_max", [10_000, 1], ids=["few buckets", "many buckets"])
+def test_snapshots_are_used_only_while_each_bucket_has_its_n(monkeypatch, buckets_max):
+    monkeypatch.setattr(bucket_ns, "_BUCKETS_MAX", buckets_max)
+
+    async def scenario(kept):
+        await kept.filled()
+        await kept.checkpointer.close()
+        kept.crash(0)
+        assert (kept.trees.unloaded(), kept.trees.ns()) == ([], [2, 3])
+        n_of, kept.n_of, kept.n_vals_hash = kept.n_of, lambda bucket: 5, b"changed"
+        kept.crash(0)
+        assert len(kept.trees.unloaded()) == PARTITIONS
+        await asyncio.sleep(5)
+        kept.crash(0)
+        assert (kept.trees.unloaded(), kept.trees.ns(), kept.wrongs()) == ([], [5], [])
+        kept.n_of = n_of
+        kept.trees.properties_changed()
+        assert len(kept.trees.unloaded()) == PARTITIONS
+
+    run(scenario)
+
+
+def test_a_full_disk_gets_the_space_of_the_journal_back_and_its_trees_are_stored_again_later():
+    async def scenario(kept):
+        await kept.filled(MANY)
+        kept.disk.full, held_bytes = True, kept.disk.held_bytes
+        for name in MANY[:4]:
+            kept.store.forget(name, state(A, b"x"), lambda error: None)
+        await asyncio.sleep(10)
+        assert (kept.rows(tree_journal.PREFIX), kept.wrongs()) == ([], [])
+        assert kept.disk.held_bytes < held_bytes - 20 * len(MANY)
+        kept.disk.full = False
+        await asyncio.sleep(10)
+        kept.crash(0)
+        assert (kept.trees.keys(), kept.wrongs()) == (len(MANY) - 4, [])
+
+    run(scenario, 2**20)
+
+
+def test_a_node_that_stops_leaves_no_journal():
+    async def scenario(kept):
+        await kept.filled()
+        assert kept.rows(tree_journal.PREFIX)
+        await kept.checkpointer.close()
+        kept.crash(0)
+        assert (kept.rows(tree_journal.PREFIX), kept.trees.keys()) == ([], len(KEYS))
+
+    run(scenario, 2**20)
+
+
+def test_a_store_with_only_an_index_gets_its_snapshots_while_it_takes_writes():
+    async def scenario(kept):
+        kept.may_store = False
+        await kept.filled(MANY)
+        assert (kept.rows(TREES_PREFIX), kept.disk.count(Table.TREES)) == ([], len(MANY))
+        kept.may_store = True
+        kept.crash(0)
+        for name in MANY:
+            write_one(kept.store, name, blind(b"new"), lambda error: None)
+            await asyncio.sleep(0.001)
+        kept.crash(0)
+        assert (kept.trees.keys(), kept.wrongs()) == (len(MANY), [])
+
+    run(scenario)
