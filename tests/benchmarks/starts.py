@@ -21,6 +21,7 @@ import random
 import shlex
 import tempfile
 import time
+import urllib.error
 import urllib.request
 from collections import defaultdict
 from contextlib import suppress
@@ -52,8 +53,14 @@ def cart(rng):
 def ask(node, path, body=None):
     request = urllib.request.Request(node.url + path, body, {"Content-Type": "application/json"})
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(request, timeout=120) as answer:
-        return json.load(answer)
+    while True:
+        try:
+            with opener.open(request, timeout=120) as answer:
+                return json.load(answer)
+        except urllib.error.HTTPError as error:
+            if error.code != 503:  # a busy node refuses a request before it begins
+                raise
+            time.sleep(0.1)
 
 
 def put_all(node, names, value):
