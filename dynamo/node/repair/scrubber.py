@@ -164,10 +164,14 @@ class Scrubber(Part):
         trees, held = self._trees, self._trees.trees_of(partition)
         if held is None or not trees.index.journal.is_on:
             return
+
+        def load_page() -> bool:  # after an unload, the partition's load is that of `_load`
+            return trees.trees_of(partition) is held and trees.load_page(partition, ROWS_AT_ONCE)
+
         trees.begin_load([partition])
         try:
             await committed(trees.barrier)
-            while trees.trees_of(partition) is held and trees.load_page(partition, ROWS_AT_ONCE):
+            while load_page():
                 await self._pace_load()
         except DynamoError:
             trees.unload([partition])
