@@ -5,18 +5,7 @@ The disk has an index with an entry for each object, stored in the object's own 
 replicas of a partition share only the keys of buckets whose n makes both of them primaries.
 
 A large store also keeps snapshots of them, from which a start restores them (`tree_journal.py`).
-Trees without a snapshot are loaded in the background, one page of the index at a time, while writes
-go on. This is right because:
-
-1. A load begins with an empty commit, the barrier. Batches become durable in order, so all changes
-   from before the load are on the disk once the barrier is.
-2. A change during the load, at a storage key that was read already, is applied to the trees at
-   once.
-3. A change during the load, at a storage key that was not read yet, is noted. Its digest is used
-   instead of the entry that will be read there.
-
-For example, a load has read the index up to key M. A write of C, before M, updates the trees at
-once. A write of T, after M, is noted, and the load skips T's entry.
+Trees without a snapshot are loaded from the index in the background (`tree_load.py`).
 
 A partition that is not loaded has no trees, and cannot be compared yet.
 """
@@ -26,6 +15,7 @@ from functools import partial
 
 from dynamo.core.ids import Bucket
 from dynamo.core.merkle import HashTree, leaves_of, position_of
+from dynamo.errors import Corrupted
 from dynamo.storage.bucket_ns import BucketNs
 from dynamo.storage.companions import ObjectChange, OnQueued
 from dynamo.storage.engine import (
@@ -47,6 +37,7 @@ from dynamo.storage.tree_index import (
     state_digest,
     storage_key_in,
 )
+from dynamo.storage.tree_load import TreeLoad
 from dynamo.storage.tree_snapshots import PartitionTrees, StoredTrees
 
 COMPLETE_MARK = b"trees"
@@ -65,23 +56,6 @@ _Toggle = tuple[bytes, int, int, bytes, int, int]
 """One change to a hash tree. A plain tuple for speed, since every write makes one.
 
 Key, partition, position, storage key, the XOR of old and new digest, new digest."""
-
-
-class _Load:
-    """A partition that is being loaded.
-
-    Attributes:
-        trees: made of what was read so far.
-        last: the last storage key that was read.
-        changed: storage keys that changed before they were read, with key, position and new digest.
-    """
-
-    __slots__ = ("changed", "last", "trees")
-
-    def __init__(self, start: bytes) -> None:
-        self.trees = PartitionTrees()
-        self.last = start
-        self.changed: dict[bytes, tuple[bytes, int, int]] = {}
 
 
 class MerkleTrees:
@@ -127,7 +101,7 @@ class MerkleTrees:
         self._journal = self.index.journal
         self.stored = StoredTrees(engine, partitions, self._journal, self._ns, n_vals_hash)
         self._loaded: dict[int, PartitionTrees] = {}
-        self._loads: dict[int, _Load] = {}
+        self._loads: dict[int, TreeLoad] = {}
         self._suspects: dict[int, dict[bytes, None]] = {}
         self._changes = 0
         self.mended = 0
@@ -176,12 +150,8 @@ class MerkleTrees:
             self._changes += 1
             if (trees := self._loaded.get(partition)) is not None:
                 self._toggle(trees, key, position, toggled, digest)
-            if partition not in self._loads:
-                continue
-            if storage_key > (load := self._loads[partition]).last:
-                load.changed[storage_key] = key, position, digest
-            else:
-                self._toggle(load.trees, key, position, toggled, digest)
+            if partition in self._loads:
+                self._loads[partition].follow(storage_key, key, position, toggled, digest)
         if self._changes >= CHANGES_PER_CALL:
             self._changes = 0
             self.on_checkpoint_due()
@@ -262,7 +232,7 @@ class MerkleTrees:
         The trees of a partition that is loaded stay in use, and are replaced if they prove wrong.
         """
         for partition in partitions:
-            self._loads[partition] = _Load(partition_prefix(partition))
+            self._loads[partition] = TreeLoad(self.index, partition, self._toggle)
 
     def barrier(self, on_done: OnCommit) -> None:
         """Call `on_done` once all that was queued before is durable.
@@ -281,21 +251,14 @@ class MerkleTrees:
         load = self._loads.get(partition)
         if load is None:
             return False
-        entries, more = self.index.page(partition, load.last, limit)
-        for entry in entries:
-            load.last, key, digest = entry
-            if load.last in load.changed:
-                continue
-            if key is None or digest is None:
-                self.recheck([partition])
-                return False
-            self._toggle(load.trees, key, entry.position, digest, digest)
-        if not more:
-            for key, position, digest in load.changed.values():
-                self._toggle(load.trees, key, position, digest, digest)
-            del self._loads[partition]
-            self._end_load(partition, load.trees)
-        return more
+        try:
+            if load.read_page(limit):
+                return True
+        except Corrupted:
+            self.recheck([partition])
+        else:
+            self._end_load(partition, self._loads.pop(partition).trees)
+        return False
 
     def _end_load(self, partition: int, built: PartitionTrees) -> None:
         held = self._loaded.get(partition)

@@ -5,6 +5,7 @@ import random
 import shutil
 import sys
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -13,7 +14,7 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from tests.cluster.harness import eventually, free_base_port
+from tests.cluster.harness import dynamo, eventually, free_base_port, unpack
 from tests.search import sized
 from tests.simulation.support.stored_trees import restored, wrong_partitions
 
@@ -45,13 +46,13 @@ async def write_until_gone(node, rng, written):
                 written.append(key)
 
 
-async def judge(node, copy):
+async def judge(node, copy, n):
     """Open a copy of a dead node's store. Returns the partitions that a start does not restore."""
     [data] = node.settings_path.parent.rglob("data.mdb")
     engine = LmdbEngine(shutil.copytree(data.parent, copy))
     partitions = node.settings.cluster.partitions
     try:
-        trees = restored(engine, partitions, Ring(partitions).partition_of, lambda bucket: 1)
+        trees = restored(engine, partitions, Ring(partitions).partition_of, lambda bucket: n)
         assert trees.complete
         assert wrong_partitions(engine, trees, partitions) == []
         return trees.unloaded()
@@ -77,4 +78,26 @@ async def test_kills_and_power_cuts_during_checkpoints_leave_the_trees_of_a_rebu
                 await node.kill()
             if crash % 2:
                 roll_back(data / "n1" / "data", copies)
-            assert await judge(node, tmp_path / "copy") == []
+            assert await judge(node, tmp_path / "copy", n=1) == []
+
+
+async def test_data_of_an_old_format_gets_stored_trees_with_the_upgrade(tmp_path):
+    unpack(Path(__file__).with_name("format-2.tar.xz"), tmp_path)
+    port, copy = free_base_port(3), tmp_path / "copy"
+    async with LocalCluster(tmp_path / "data", base_port=port, command=COMMAND) as cluster:
+        node = cluster.nodes["n1"]
+
+        async def has_trees():
+            async with node.client(10) as client:
+                return not (await client.stats())["trees_unloaded"]
+
+        await eventually(has_trees, within_s=60, what="the trees are built")
+        await node.stop()
+        assert len(await judge(node, copy, n=3)) == node.settings.cluster.partitions
+        await node.restart()
+        await cluster.connected()
+        await eventually(has_trees, within_s=60, what="the trees are built again")
+        async with dynamo("cluster", "upgrade", "--yes", "--node", node.url) as command:
+            assert await command.ends() == 0
+        await node.stop()
+        assert await judge(node, copy, n=3) == []

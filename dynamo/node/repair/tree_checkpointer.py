@@ -117,7 +117,8 @@ class TreeCheckpointer(Part):
 
     async def close(self) -> None:
         """Empty the journal if that is quick, for the next start and for `dynamo compact`."""
-        if self._journal.is_on and self._objects.has_free_space and not self._engine.failure:
+        is_loaded = self._trees.keys() is not None  # not if the start has failed
+        if self._journal.is_on and is_loaded and self._objects.has_free_space:
             with suppress(DynamoError, TimeoutError):
                 async with asyncio.timeout(CLOSE_S_MAX):
                     for first in range(0, self._partitions, _TURNS_MAX):

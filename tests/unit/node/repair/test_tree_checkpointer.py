@@ -17,6 +17,7 @@ from dynamo.storage.engine import TREES_PREFIX, Table
 from dynamo.storage.memory_engine import Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import after_prefix
+from dynamo.storage.trees import MerkleTrees
 from tests.planted.tree_bugs import replay_ignores_gaps
 from tests.search import sized
 from tests.simulation.support.stored_trees import restored, small_journal, wrong_partitions
@@ -254,6 +255,18 @@ def test_a_node_that_stops_leaves_no_journal():
         assert (kept.rows(tree_journal.PREFIX), kept.trees.keys()) == ([], len(KEYS))
 
     run(scenario, 2**20)
+
+
+def test_a_start_that_fails_before_it_restores_the_trees_leaves_their_snapshots():
+    async def scenario(kept):
+        await kept.filled()
+        kept.task.cancel()
+        engine = MemoryEngine(kept.disk)
+        trees = MerkleTrees(engine, PARTITIONS, RING.partition_of, kept.n_of)
+        await TreeCheckpointer(engine, trees, kept.store, lambda: True).close()
+        assert kept.restored(engine).keys() == len(KEYS)
+
+    run(scenario)
 
 
 def test_a_store_with_only_an_index_gets_its_snapshots_while_it_takes_writes():
