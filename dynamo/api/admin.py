@@ -209,10 +209,11 @@ class Admin:
         usable = [slot for slot in slots if properties.sloppy_quorum or not slot.stands_in_for]
         return ring.partition_of(encoded), usable
 
-    def local_copy(self, key: Key) -> Held:
+    async def local_copy(self, key: Key) -> Held:
         """This node's own copy of a key, and its hints for it."""
+        stores = self._node.stores
         held = held_of(
-            *self._node.stores.of(self._view.generations.encode(key)),
+            *await stores.engine.steps.run(stores.of, self._view.generations.encode(key)),
             self._node.cluster_ms(),
             self._node.reports.origins(),
         )

@@ -86,7 +86,7 @@ class Sandbox:
         self._call: Call | None = None
         self._deadline_s = 0.0
         self._given_bytes = 0
-        self._internal_error: Exception | None = None
+        self._internal_error: BaseException | None = None
 
     def compile(self, source: bytes, work: Steps) -> None:
         """Raise a `Failure` unless this is a script that can be run."""
@@ -190,7 +190,7 @@ class Sandbox:
             return self._reply_to_lua(reply), None
         except Failure as failure:
             return None, _failure_bytes(failure)
-        except Exception as bug:
+        except BaseException as bug:  # raised again outside Lua, where no script can catch it
             self._internal_error = bug
             return None, b"ERR"
 

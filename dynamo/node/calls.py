@@ -14,6 +14,7 @@ from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Done, R, Request
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet, ReplicaPut
 from dynamo.storage.engine import OnCommit
+from dynamo.storage.steps import StepRunner
 
 DONE = Done()
 
@@ -63,6 +64,14 @@ async def committed(begin: Callable[[OnCommit], None]) -> None:
 
     begin(on_commit)
     checked(await ended)
+
+
+async def committed_step(steps: StepRunner, begin: Callable[[OnCommit], _T]) -> _T:
+    """As `committed`, for a `begin` that reads first, and so runs as a step. Returns its result."""
+    ended: asyncio.Queue[StorageError | None] = asyncio.Queue(1)
+    result = await steps.run(begin, ended.put_nowait)
+    checked(await ended.get())
+    return result
 
 
 def held_clock(data: bytes) -> DottedVersionVector:

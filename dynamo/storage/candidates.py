@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import KEYS, name_in
-from dynamo.storage.engine import KEY_BYTES_MAX, Engine, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, Engine, KeyRange, Table
 from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
@@ -63,6 +63,10 @@ def candidates(
     ranges = [(prefix + start, prefix + stop) for prefix in map(partition_prefix, partitions)]
     ranges = [*compress(ranges, engine.may_hold(Table.OBJECTS, ranges))]
     row_at, each = PARTITION_BYTES + len(query.bucket), expected // max(len(ranges), 1)
+    count = min(each + 2, _STORAGE_KEYS_AT_ONCE_MAX)
+    engine.steps.require_ranges(
+        *[KeyRange(Table.OBJECTS, *one, count, values=False) for one in ranges]
+    )
     return heapq.merge(*(_within(engine, query, row_at, *one, each) for one in ranges))
 
 

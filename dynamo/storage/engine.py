@@ -6,11 +6,14 @@ nothing but what this file promises.
 
 import enum
 from collections.abc import Callable, Sequence
-from typing import ClassVar, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, ClassVar, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
 from dynamo.errors import StorageError
+
+if TYPE_CHECKING:
+    from dynamo.storage.steps import StepRunner
 
 _T = TypeVar("_T")
 
@@ -100,6 +103,17 @@ class Size(NamedTuple):
     unused_bytes: int = 0
 
 
+class KeyRange(NamedTuple):
+    """The rows that `Engine.scan` reads with these arguments; without `values`, `Engine.keys`."""
+
+    table: Table
+    start: bytes
+    stop: bytes | None
+    limit: int
+    bytes_max: int | None = None
+    values: bool = True
+
+
 class Engine(Protocol):
     """What a node needs of its disk. All methods are called on the event loop and return at once.
 
@@ -116,9 +130,11 @@ class Engine(Protocol):
 
     Attributes:
         is_cold: reads often have to wait for the disk, so they should be prefetched.
+        steps: runs code whose reads must not wait. In a step any read may raise `PageMiss`.
     """
 
     is_cold: bool
+    steps: "StepRunner"
 
     def get(self, table: Table, key: bytes) -> bytes | None:
         """The committed value, or None.
@@ -176,6 +192,14 @@ class Engine(Protocol):
         """
         ...
 
+    def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
+        """The keys for which `get` would wait for the disk. None unless the store is cold."""
+        ...
+
+    def is_range_cached(self, rows: KeyRange) -> bool:
+        """Whether a scan would not wait for the disk. True unless the store is cold."""
+        ...
+
     def prefetch(
         self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
     ) -> None:
@@ -185,16 +209,8 @@ class Engine(Protocol):
         """
         ...
 
-    def prefetch_range(
-        self,
-        table: Table,
-        start: bytes,
-        stop: bytes | None,
-        limit: int,
-        bytes_max: int,
-        on_done: Callable[[], None],
-    ) -> None:
-        """As `prefetch`, for a `scan` with these arguments."""
+    def prefetch_ranges(self, ranges: Sequence[KeyRange], on_done: Callable[[], None]) -> None:
+        """As `prefetch`, for scans."""
         ...
 
     def read(

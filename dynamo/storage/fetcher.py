@@ -11,15 +11,13 @@ This is only an optimisation: without it, reads return the same but block the ev
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from itertools import filterfalse
 from typing import Final, TypeVar
 
 from dynamo.storage.engine import Engine, Table
-from dynamo.storage.large_objects import LargeObjects
+from dynamo.storage.large_objects import LargeObjects, head_storage_key
 from dynamo.storage.records import PARTITION_BYTES, unseal_in_steps
 from dynamo.storage.tree_index import TreeIndex
-
-_KEYS_AT_ONCE: Final = 8
-"""How many small objects one thread reads in a row."""
 
 _BYTES_MAX: Final = 2**28
 
@@ -66,7 +64,9 @@ class Fetcher:
 
     Attributes:
         states: keys and states of the large objects that were just fetched, by their storage keys.
-        size_bytes: see `LargeObjects`.
+        size_bytes, is_large: see `LargeObjects`.
+        steps: see `Engine`.
+        hint_rows: returns some keys by the storage keys at which they may have hints.
     """
 
     def __init__(
@@ -79,7 +79,10 @@ class Fetcher:
         self.states: dict[bytes, tuple[bytes, bytes]] = {}
         self._ready: dict[bytes, _Fetch] = {}  # by key, the last fetch that brought it
         self._engine = engine
+        self.steps = engine.steps
+        self.hint_rows: Callable[[Sequence[bytes]], dict[bytes, bytes]] = lambda _keys: {}
         self.size_bytes = large.size_bytes
+        self.is_large = large.__contains__
         self._large = large
         self._index = index
         self._storage_key = storage_key
@@ -97,15 +100,78 @@ class Fetcher:
 
     def would_wait(self, key: bytes, clock_only: bool = False) -> bool:
         """Whether an object, or its clock, should be fetched before it is read."""
-        if self._large.exist and key in self._large:
-            if clock_only and self._large.clock(key):
-                return False
-        elif not self._engine.is_cold:
+        if key in self._ready:
             return False
-        return key not in self._ready
+        if self._engine.is_cold and self.uncached([key], ()):
+            return True
+        if self._large.exist and key in self._large:
+            return not (clock_only and self._large.clock(key))
+        return False
+
+    def unfetched(self, keys: Sequence[bytes]) -> set[bytes]:
+        """The keys that should be fetched before they are written here.
+
+        A write also reads the key's hints, and its row in the index of the hash trees.
+        """
+        missing = self.uncached(keys, keys) if self._engine.is_cold else set()
+        if self._large.exist:
+            missing.update(filterfalse(self._ready.__contains__, filter(self.is_large, keys)))
+        return missing
+
+    def uncached(self, keys: Sequence[bytes], written: Sequence[bytes]) -> set[bytes]:
+        """The keys for which `for_batch` would read from the disk, and has not just done so."""
+        missing = self._uncached_among([*filterfalse(self._ready.__contains__, keys)], ())
+        if written := [key for key in written if key not in missing and key not in self._ready]:
+            missing |= self._uncached_among((), written)
+        return missing
+
+    def _uncached_among(self, keys: Sequence[bytes], written: Sequence[bytes]) -> set[bytes]:
+        return {
+            rows[storage_key]
+            for table, rows in self._small_rows(keys, written).items()
+            for storage_key in self._engine.uncached_keys(table, [*rows])
+        }
+
+    def _small_rows(
+        self, keys: Sequence[bytes], written: Sequence[bytes]
+    ) -> dict[Table, dict[bytes, bytes]]:
+        """The keys by table and storage key. For a large object, the rows that prove its clock."""
+        rows = {}
+        if written and (hints := self.hint_rows(written)):
+            rows[Table.HINTS] = hints
+        if self._large.exist and (large := [*filter(self._large.__contains__, keys)]):
+            keys = [*filterfalse({*large}.__contains__, keys)]
+            if self._engine.is_cold:
+                rows[Table.META] = {head_storage_key(key): key for key in large}
+                written = [*written, *large]
+        if keys:
+            rows[Table.OBJECTS] = {self._storage_key(key): key for key in keys}
+        if written:
+            rows[Table.TREES] = {self._index.storage_key(key): key for key in written}
+        return rows
+
+    def require(self, keys: Sequence[bytes], *, clock_only: bool = False) -> list[bytes]:
+        """`StepRunner.require` for objects. Returns the large ones, which need a `fetch`."""
+        self._require_rows(keys)
+        large = filter(self._large.__contains__, keys) if self._large.exist else ()
+        return [key for key in large if self.would_wait(key, clock_only)]
+
+    def _require_rows(self, keys: Sequence[bytes]) -> None:
+        for table, rows in self._small_rows(keys, ()).items() if self.steps.may_restart else ():
+            self.steps.require(table, [*rows])
+
+    def require_index(self, keys: Iterable[bytes]) -> None:
+        """`StepRunner.require` for the rows of some keys in the index of the hash trees."""
+        if self.steps.may_restart:
+            self.steps.require(Table.TREES, [*map(self._index.storage_key, keys)])
 
     def fetch(
-        self, keys: Sequence[bytes], until_s: float, on_done: OnFetched, *, indexed: bool = False
+        self,
+        keys: Sequence[bytes],
+        until_s: float,
+        on_done: OnFetched,
+        *,
+        written: Sequence[bytes] = (),
     ) -> None:
         """Fetch objects. The first large one is kept in memory, all others in the page cache.
 
@@ -113,35 +179,42 @@ class Fetcher:
             keys: the encoded keys.
             until_s: the deadline, by the loop's clock.
             on_done: may read them without waiting, and so may a task that it wakes.
-            indexed: their entries in the index of the hash trees will be read too.
+            written: the keys that will be written, as for `unfetched`.
         """
-        large = next((key for key in keys if key in self._large), None)
-        fetch = _Fetch(keys, large, until_s, on_done)
-        wanted = {
-            Table.OBJECTS: [self._storage_key(key) for key in keys if key != large],
-            Table.TREES: [*map(self._index.storage_key, keys)] if indexed else [],
-        }
+        large = [*filter(self._large.__contains__, keys)] if self._large.exist else []
+        fetch = _Fetch(keys, large[0] if large else None, until_s, on_done)
+        rows = self._small_rows(keys, written)
+        for key in large[1:]:
+            rows.setdefault(Table.OBJECTS, {})[self._storage_key(key)] = key
+        if self._engine.is_cold:
+            uncached = self._engine.uncached_keys
+            rows = {table: some for table, some in rows.items() if uncached(table, [*some])}
+        self._prefetch(fetch, rows)
+
+    def _prefetch(self, fetch: _Fetch, rows: dict[Table, dict[bytes, bytes]]) -> None:
         step = partial(self._step, fetch)
-        for table, storage_keys in wanted.items():
-            for at in range(0, len(storage_keys), _KEYS_AT_ONCE):
-                fetch.awaited += 1
-                self._engine.prefetch(
-                    table, storage_keys[at : at + _KEYS_AT_ONCE], _BYTES_MAX, step
-                )
+        for table, storage_keys in rows.items():
+            fetch.awaited += 1
+            self._engine.prefetch(table, [*storage_keys], _BYTES_MAX, step)
         step()
 
     async def fetched(self, keys: Sequence[bytes], until_s: float) -> bool:
         """Await `fetch` before changing the objects. Returns False if the deadline passed."""
         ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        self.fetch(keys, until_s, partial(_resolve, ended), indexed=True)
+        self.fetch(keys, until_s, partial(_resolve, ended), written=keys)
         return await ended
 
     def for_batch(
-        self, keys: Iterable[bytes], until_s: float, then: Callable[[], None], *, indexed: bool
+        self,
+        keys: Sequence[bytes],
+        written: Sequence[bytes],
+        until_s: float,
+        then: Callable[[], None],
     ) -> None:
-        """Fetch the small objects of a batch, up to a deadline. Large objects are never batched."""
-        small = [key for key in keys if key not in self._large]
-        self.fetch(small, until_s, lambda _is_in_time: then(), indexed=indexed)
+        """As `fetch`, but of large objects only the clocks. Large objects are never batched."""
+        small = [*filterfalse(self._large.__contains__, keys)] if self._large.exist else keys
+        fetch = _Fetch(small, None, until_s, lambda _is_in_time: then())
+        self._prefetch(fetch, self._small_rows(keys, written))
 
     async def record_at(self, storage_key: bytes) -> _StateBefore:
         """Read a record's key and state off the loop; None if it is missing or unreadable."""
@@ -168,7 +241,13 @@ class Fetcher:
 
     def _was_read(self, storage_key: bytes, found: _StateBefore) -> None:
         for fetch in self._reading.pop(storage_key):
-            self._arrived(fetch, found)
+            self.steps.start(partial(self._arrived_with_clock, fetch, found))
+
+    def _arrived_with_clock(self, fetch: _Fetch, found: _StateBefore) -> None:
+        """A long read may have evicted the small rows."""
+        self._require_rows(fetch.keys)
+        self.steps.may_restart = False
+        self._arrived(fetch, found)
 
     def _arrived(self, fetch: _Fetch, found: _StateBefore) -> None:
         if found is not None:

@@ -68,7 +68,7 @@ class LargeObjects:
         return int.from_bytes((self._head(key) or b"")[:_SIZE_BYTES]) if key in self else 0
 
     def _head(self, key: bytes) -> bytes | None:
-        storage_key = storage_key_of(_PREFIX, key)
+        storage_key = head_storage_key(key)
         with suppress(StorageError):
             head = _unsealed(storage_key, self._engine.get(_TABLE, storage_key) or b"")
             return head and head[1]
@@ -115,8 +115,13 @@ class LargeObjects:
         """A record may be damaged. Its cached clock stays, since each use verifies it."""
 
 
+def head_storage_key(key: bytes) -> bytes:
+    """Where the head of an encoded key is in the table `META`."""
+    return storage_key_of(_PREFIX, key)
+
+
 def _head_for(key: bytes, state: bytes) -> Operation:
-    storage_key = storage_key_of(_PREFIX, key)
+    storage_key = head_storage_key(key)
     if len(state) < LARGE_BYTES_MIN:
         return DeleteRow(_TABLE, storage_key)
     return PutRow(_TABLE, storage_key, seal(storage_key, key, _head_of(state)))

@@ -11,16 +11,19 @@ a store that is right on this disk is right on LMDB.
 
 import asyncio
 import enum
-import itertools
 import random
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import accumulate, filterfalse
 from typing import TypeVar
 
 from dynamo.errors import CommitFailed, NoRoom, StorageError
 from dynamo.storage.commits import CommitQueue, QueuedCommit, added_bytes, may_use_reserve
-from dynamo.storage.engine import CommitCounts, OnCommit, Operation, PutRow, Size, Table
+from dynamo.storage.engine import CommitCounts, KeyRange, OnCommit, Operation, PutRow, Size, Table
+from dynamo.storage.memory_cache import MemoryCache
+from dynamo.storage.steps import StepRunner
 
 _T = TypeVar("_T")
 
@@ -30,6 +33,7 @@ class Disk:
 
     Attributes:
         held_bytes: the size of all values.
+        sorted_keys: the keys of each table.
         bytes_max: the limit of `held_bytes`; data beyond it is refused.
         full: another program has taken all free space, so batches that add data are refused.
         reserve_bytes: how much removals may add to a full disk.
@@ -44,7 +48,7 @@ class Disk:
         self.full = self.exhausted = False
         self._kept: Disk | None = None  # what a power cut leaves, if `lie` was called
         self._values: dict[Table, dict[bytes, bytes]] = {table: {} for table in Table}
-        self._keys: dict[Table, list[bytes]] = {table: [] for table in Table}  # sorted
+        self.sorted_keys: dict[Table, list[bytes]] = {table: [] for table in Table}
 
     @property
     def room_bytes(self) -> int:
@@ -68,7 +72,7 @@ class Disk:
         self._kept = None
         self.held_bytes = source.held_bytes
         self._values = {table: dict(values) for table, values in source._values.items()}
-        self._keys = {table: list(keys) for table, keys in source._keys.items()}
+        self.sorted_keys |= {table: list(keys) for table, keys in source.sorted_keys.items()}
 
     def wipe(self) -> None:
         """Erase the disk."""
@@ -96,17 +100,26 @@ class Disk:
         return self._values[table].get(key)
 
     def scan(
-        self, table: Table, start: bytes, stop: bytes | None, limit: int
+        self,
+        table: Table,
+        start: bytes,
+        stop: bytes | None,
+        limit: int,
+        bytes_max: int | None = None,
     ) -> list[tuple[bytes, bytes]]:
-        """At most `limit` pairs with start <= key < stop, in order."""
-        keys, values = self._keys[table], self._values[table]
+        """As `Engine.scan`."""
+        keys, values = self.sorted_keys[table], self._values[table]
         first = bisect_left(keys, start)
         end = len(keys) if stop is None else bisect_left(keys, stop)
-        return [(key, values[key]) for key in keys[first : min(end, first + limit)]]
+        rows = [(key, values[key]) for key in keys[first : min(end, first + limit)]]
+        if bytes_max is None:
+            return rows
+        before = accumulate((len(value) for _, value in rows), initial=0)
+        return [row for row, size in zip(rows, before, strict=False) if size <= bytes_max]
 
     def count(self, table: Table) -> int:
         """How many pairs there are."""
-        return len(self._keys[table])
+        return len(self.sorted_keys[table])
 
     def store(self, batch: Sequence[Operation]) -> bool:
         """Apply all operations in order, or none if they do not fit; returns whether it did."""
@@ -121,7 +134,7 @@ class Disk:
 
     def apply(self, operation: Operation) -> None:
         """Apply one operation, even if the disk is full."""
-        keys, values = self._keys[operation.table], self._values[operation.table]
+        keys, values = self.sorted_keys[operation.table], self._values[operation.table]
         key = operation.key
         self.held_bytes -= len(values.get(key, b""))
         if isinstance(operation, PutRow):
@@ -150,6 +163,8 @@ class MemoryEngine:
     Attributes:
         is_cold: while it is set, reads off the loop take time. Otherwise they end at once.
         read_s: returns the duration of the next such read, in seconds.
+        cache: the rows that a cold store has in memory.
+        on_stall: called when a read of a cold store would block the event loop.
     """
 
     def __init__(
@@ -168,6 +183,9 @@ class MemoryEngine:
         """
         self.is_cold = False
         self.read_s: Callable[[], float] = lambda: 0.001
+        self.cache = MemoryCache(disk.sorted_keys)
+        self.on_stall: Callable[[Table], None] = lambda _table: None
+        self.steps = StepRunner(self)
         self._disk = disk
         self._delay_s = delay_s
         self._queue = CommitQueue(queued_bytes_max)
@@ -183,9 +201,13 @@ class MemoryEngine:
         return self._failure
 
     def get(self, table: Table, key: bytes) -> bytes | None:
+        if self.is_cold and self.cache.uncached_keys(table, (key,)):
+            self._miss(table, (key,))
         return self._disk.get(table, key)
 
     def get_all(self, table: Table, keys: Sequence[bytes]) -> list[bytes | None]:
+        if self.is_cold:
+            self.steps.require(table, keys)
         return [self.get(table, key) for key in keys]
 
     def scan(
@@ -196,36 +218,55 @@ class MemoryEngine:
         limit: int,
         bytes_max: int | None = None,
     ) -> list[tuple[bytes, bytes]]:
-        rows = self._disk.scan(table, start, stop, limit)
-        if bytes_max is None:
-            return rows
-        before = itertools.accumulate((len(value) for _, value in rows), initial=0)
-        return [row for row, size in zip(rows, before, strict=False) if size <= bytes_max]
+        if self.is_cold:
+            self._read_ranges(KeyRange(table, start, stop, limit, bytes_max))
+        return self._disk.scan(table, start, stop, limit, bytes_max)
 
     def keys(self, table: Table, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
+        if self.is_cold:
+            self._read_ranges(KeyRange(table, start, stop, limit, values=False))
         return [key for key, _ in self._disk.scan(table, start, stop, limit)]
 
     def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
+        if self.is_cold:
+            self._read_ranges(*[KeyRange(table, *between, 1, values=False) for between in ranges])
         return [bool(self._disk.scan(table, start, stop, 1)) for start, stop in ranges]
 
     def count(self, table: Table) -> int:
         return self._disk.count(table)
 
+    def _miss(self, table: Table, keys: Sequence[bytes]) -> None:
+        self.steps.require(table, keys)
+        self.on_stall(table)
+        self.cache.load(table, keys)
+
+    def _read_ranges(self, *ranges: KeyRange) -> None:
+        self.steps.require_ranges(*ranges)
+        for rows in filterfalse(self.is_range_cached, ranges):
+            self.on_stall(rows.table)
+            self.cache.load(rows.table, self._keys_in(rows))
+
+    def _keys_in(self, rows: KeyRange) -> list[bytes]:
+        found = self._disk.scan(rows.table, rows.start, rows.stop, rows.limit, rows.bytes_max)
+        return [rows.start, *[key for key, _ in found]]
+
+    def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
+        return self.cache.uncached_keys(table, keys) if self.is_cold else ()
+
+    def is_range_cached(self, rows: KeyRange) -> bool:
+        return not (self.is_cold and self.cache.uncached_keys(rows.table, self._keys_in(rows)))
+
     def prefetch(
         self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
     ) -> None:
-        self._after_reading(on_done)
+        self._after_reading(partial(self.cache.load, table, keys), on_done)
 
-    def prefetch_range(
-        self,
-        table: Table,
-        start: bytes,
-        stop: bytes | None,
-        limit: int,
-        bytes_max: int,
-        on_done: Callable[[], None],
-    ) -> None:
-        self._after_reading(on_done)
+    def prefetch_ranges(self, ranges: Sequence[KeyRange], on_done: Callable[[], None]) -> None:
+        def load() -> None:
+            for rows in ranges:
+                self.cache.load(rows.table, self._keys_in(rows))
+
+        self._after_reading(load, on_done)
 
     def read(
         self,
@@ -235,18 +276,26 @@ class MemoryEngine:
         on_done: Callable[[_T | None], None],
     ) -> None:
         value = self._disk.get(table, key)
-        self._after_reading(lambda: on_done(None if value is None else convert(value)))
+        self._after_reading(
+            partial(self.cache.load, table, [key]),
+            lambda: on_done(None if value is None else convert(value)),
+        )
 
-    def _after_reading(self, on_done: Callable[[], None]) -> None:
+    def _after_reading(self, load: Callable[[], None], on_done: Callable[[], None]) -> None:
+        def end() -> None:
+            if not self._is_closing:
+                load()
+                on_done()
+
         if self.is_cold:
-            loop = asyncio.get_running_loop()
-            loop.call_later(self.read_s(), lambda: None if self._is_closing else on_done())
+            asyncio.get_running_loop().call_later(self.read_s(), end)
         else:
             on_done()
 
     def commit(self, batch: Sequence[Operation], on_commit: OnCommit) -> None:
         assert not self._is_closing, "commit after close"
         self._queue.add(batch, on_commit)
+        self.steps.may_restart = False
         if self._next_step is None:
             self._next_step = asyncio.get_running_loop().call_soon(self._start_group)
 
@@ -334,5 +383,7 @@ class MemoryEngine:
         errors: list[StorageError | None] = []
         for commit, fault in zip(group, faults, strict=True):
             is_stored = fault is not Fault.FULL and self._disk.store(commit.batch)
+            if is_stored and self.is_cold:
+                self.cache.load_changed(commit.batch)
             errors.append(None if is_stored else NoRoom("no room on the disk"))
         return errors

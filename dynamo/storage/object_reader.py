@@ -15,7 +15,7 @@ from contextlib import suppress
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import Bucket, decode_key, encode_bucket
 from dynamo.errors import CodecError, Corrupted, StorageError
-from dynamo.storage.engine import KEY_BYTES_MAX, Engine, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, Engine, KeyRange, Table
 from dynamo.storage.fetcher import Fetcher
 from dynamo.storage.large_objects import LargeObjects
 from dynamo.storage.pages import PAGE_BYTES_MAX, Page, read_page
@@ -41,6 +41,7 @@ class ObjectReader:
         repaired: how many of them were replaced since, by another replica's copy or by a new write.
         large: which objects are large.
         fetcher: reads objects off the loop, ahead of the methods here.
+        steps: runs code that calls them, so that it does not block the loop on a slow disk.
     """
 
     def __init__(
@@ -65,6 +66,7 @@ class ObjectReader:
         self.large = LargeObjects(engine, index)
         self.fetcher = Fetcher(engine, self.large, index, self._storage_key)
         self._fetched = self.fetcher.states
+        self.steps = engine.steps
         self.corrupted = 0
         self.repaired = 0
         self._engine = engine
@@ -231,7 +233,10 @@ class ObjectReader:
         if self._storage_key(key) == storage_key:
             return key
         found = await self.fetcher.record_at(storage_key)
-        if found is None and (record := self._engine.get(_TABLE, storage_key)) is not None:
+        if (
+            found is None
+            and (record := await self.steps.run(self._engine.get, _TABLE, storage_key)) is not None
+        ):
             found = self._unseal(storage_key, record)
         return found and found[0]
 
@@ -313,7 +318,7 @@ class ObjectReader:
         on_done: Callable[[], None],
     ) -> None:
         """Prepare `read_range` for objects that are probably not in memory."""
-        self._engine.prefetch_range(_TABLE, start, stop, limit, bytes_max, on_done)
+        self._engine.prefetch_ranges([KeyRange(_TABLE, start, stop, limit, bytes_max)], on_done)
 
     def read_range(
         self, start: bytes, stop: bytes | None, limit: int, bytes_max: int
@@ -349,8 +354,9 @@ class ObjectReader:
         """
         found: list[int] = []
         free_bytes = PAGE_BYTES_MAX
-        for partition in partitions:
-            start, stop = _range_of(partition, b"", b"")
+        ranges = {partition: _range_of(partition, b"", b"") for partition in partitions}
+        self.steps.require_ranges(*[KeyRange(_TABLE, *one, 1) for one in ranges.values()])
+        for partition, (start, stop) in ranges.items():
             rows = self._engine.scan(_TABLE, start, stop, 1) if free_bytes > 0 else None
             if rows:
                 free_bytes -= len(rows[0][1])

@@ -430,6 +430,8 @@ class ObjectStore(ObjectReader):
         kept, held_bytes, storage_keys = [], 0, self.storage_keys_of(keys)
         # Deleting needs free space too, and on a full disk only a small batch may fit.
         bytes_max = _BATCH_BYTES_MAX if self.has_free_space else 0
+        for table in (_TABLE, Table.TOMBSTONES, Table.EXPIRIES):  # there may be several commits
+            self.steps.require(table, storage_keys)
         states = self.newest_at(storage_keys)
         for key, storage_key, state in zip(keys, storage_keys, states, strict=True):
             if state and not is_agreed(key, state):

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from dynamo.storage.engine import Engine, Table
+from dynamo.storage.engine import Engine, KeyRange, Table
 
 Page = tuple[list[tuple[bytes, bytes]], bool]
 """Encoded keys with their states, in the order of their storage keys; whether more follow.
@@ -32,6 +32,7 @@ def read_page(
     found: list[tuple[bytes, bytes]] = []
     size_bytes = 0
     count = min(limit + 1, _ROWS_AT_ONCE)
+    engine.steps.require_ranges(KeyRange(table, start, stop, limit + count + 2, PAGE_BYTES_MAX))
     while rows := rows_behind(engine, table, start, stop, count, PAGE_BYTES_MAX - size_bytes):
         for storage_key, record in rows:
             if len(found) == limit or size_bytes > PAGE_BYTES_MAX:

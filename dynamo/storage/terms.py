@@ -61,6 +61,8 @@ class TermIndex:
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
         """Append the secondary index updates for these object changes to their batch."""
         if self.is_kept:
+            if self._is_used and self._engine.steps.may_restart:
+                self._require_lists(one.storage_key for one in changes if one.before is UNREAD)
             for change in changes:
                 if change.is_plain:
                     continue
@@ -106,6 +108,9 @@ class TermIndex:
             )
         )
 
+    def _require_lists(self, object_storage_keys: Iterable[bytes]) -> None:
+        self._engine.steps.require(_TABLE, [*map(_list_storage_key, object_storage_keys)])
+
     def _listed(self, object_storage_key: bytes) -> list[bytes]:
         """The storage keys of an object's durable entries; none if their list is damaged."""
         listed = self._engine.get(_TABLE, _list_storage_key(object_storage_key))
@@ -133,18 +138,20 @@ class TermIndex:
         storage_keys = _storage_keys(key, index_entries(state))
         if not (storage_keys or self._is_used):
             return True
+        self._engine.steps.require(_TABLE, [_list_storage_key(object_storage_key), *storage_keys])
         return self._listed(object_storage_key) == storage_keys and all(
             self._engine.get(_TABLE, storage_key) == _value(storage_key, object_storage_key)
             for storage_key in storage_keys
         )
 
-    def repair(self, objects: Iterable[tuple[bytes, bytes, bytes]], on_done: OnCommit) -> None:
+    def repair(self, objects: Sequence[tuple[bytes, bytes, bytes]], on_done: OnCommit) -> None:
         """Store the entries of objects, each given as storage key, key and newest state.
 
         Raises:
             Overloaded: too much waits for the disk.
             StorageError: the disk cannot be read.
         """
+        self._require_lists(object_storage_key for object_storage_key, _, _ in objects)
         batch: list[Operation] = []
         for object_storage_key, key, state in objects:
             self._replace(

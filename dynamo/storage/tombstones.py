@@ -29,6 +29,7 @@ from dynamo.storage.engine import (
     KEY_BYTES_MAX,
     DeleteRow,
     Engine,
+    KeyRange,
     OnCommit,
     Operation,
     PutRow,
@@ -122,16 +123,25 @@ class KeyList:
         return None if entry is None else self._decoded(storage_key, entry)
 
     def partitions(self) -> Iterator[int]:
-        """The partitions that have entries, in order, read lazily.
+        """The partitions that have entries, in order, read lazily (`StepRunner.take`).
 
         Raises:
             StorageError: the disk cannot be read.
         """
         start: bytes | None = b""
-        while start is not None and (rows := self._engine.scan(self._table, start, None, 1)):
-            prefix = rows[0][0][:PARTITION_BYTES]
-            yield int.from_bytes(prefix, "big")
-            start = after_prefix(prefix)
+
+        def next_partition() -> int | None:
+            nonlocal start
+            if start is None or not (rows := self._engine.scan(self._table, start, None, 1)):
+                return None
+            start = after_prefix(prefix := rows[0][0][:PARTITION_BYTES])
+            return int.from_bytes(prefix, "big")
+
+        return iter(next_partition, None)
+
+    def require_all(self) -> None:
+        """`StepRunner.require` for the whole list."""
+        self._engine.steps.require_ranges(KeyRange(self._table, b"", None, self.held + 1))
 
     def page(self, partition: int, after: bytes, limit: int) -> tuple[list[Tombstone], bytes]:
         """Entries of a partition, in the order of their storage keys.

@@ -153,6 +153,10 @@ class TreeIndex:
             except Corrupted:
                 continue
             near[key] = int.from_bytes(digest)
+        if self._engine.steps.may_restart:
+            self._engine.steps.require(
+                _TABLE, [self.storage_key(key) for key in keys if key not in near]
+            )
         return [near.get(key) or self.digest(key) or 0 for key in keys]
 
     def digests_in(self, partition: int, keys: Sequence[bytes]) -> list[int]:

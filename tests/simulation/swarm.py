@@ -14,7 +14,8 @@ What a seed draws is in `plans`, what then happens and is judged in `trial`.
 With --regions, a seed draws several clusters that are linked (`regions/trial.py`). Every second of
 those seeds, and every fourth of the others, draws a world of long outages instead (`outages/`).
 Without --regions, every eighth seed from 1000 on draws a world in which one of the store's guards
-fires on many nodes (`guards/`); with `--only guards`, every seed does.
+fires on many nodes (`guards/`); with `--only guards`, every seed does. Another eighth has
+cold stores on slow disks, where no node may wait for a page on its event loop.
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -41,7 +42,7 @@ from tests.simulation.outages.plans import draw as draw_outages
 from tests.simulation.regions import trial as of_regions
 from tests.simulation.support import trial as of_cluster
 from tests.simulation.support.chunks import chunks_of_seed
-from tests.simulation.support.plans import NAMED_SEEDS, draw, draw_for
+from tests.simulation.support.plans import NAMED_SEEDS, Plan, draw, draw_for, with_slow_disks
 from tests.simulation.support.stored_trees import trees_of_seed
 from tests.simulation.support.trial import Result
 
@@ -77,6 +78,11 @@ def has_guards(seed: int, *, regions: bool = False) -> bool:
     return not regions and seed >= NAMED_SEEDS and seed % 8 == 6
 
 
+def _on_its_disks(seed: int, plan: Plan) -> Plan:
+    has_slow_disks = seed >= NAMED_SEEDS and seed % 16 in (4, 10)
+    return with_slow_disks(plan) if has_slow_disks else plan
+
+
 def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Result:
     if only == ORDER:
         return of_ordering.follow(seed, draw_ordering(seed), keep_all=keep_all)
@@ -85,12 +91,14 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
     if only == GUARDS or (not only and has_guards(seed, regions=regions)):
         return of_guards.follow(seed, draw_guards(seed), keep_all=keep_all)
     if only:
-        return of_cluster.follow(seed, draw_for(seed, FEATURES[only]), keep_all=keep_all)
+        return of_cluster.follow(
+            seed, _on_its_disks(seed, draw_for(seed, FEATURES[only])), keep_all=keep_all
+        )
     if has_outages(seed, regions=regions):
         return of_outages.follow(seed, draw_outages(seed, regions=regions), keep_all=keep_all)
     if regions:
         return of_regions.follow(seed, keep_all=keep_all)
-    return of_cluster.follow(seed, draw(seed), keep_all=keep_all)
+    return of_cluster.follow(seed, _on_its_disks(seed, draw(seed)), keep_all=keep_all)
 
 
 @dataclass(slots=True, kw_only=True)

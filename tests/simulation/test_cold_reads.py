@@ -29,11 +29,26 @@ def watched(world):
     return [objects_read_on_loop(machine.engine) for machine in world.machines.values()]
 
 
+def large_reads(world, takes_s):
+    """The nodes that read a large object from now on. That takes so long, and a page 1 ms."""
+    readers = []
+
+    def delayed(name, read):
+        return lambda *asked: (readers.append(name), world.loop.call_later(takes_s, read, *asked))
+
+    for name, machine in world.machines.items():
+        machine.engine.cache.evict_all()
+        machine.engine.read = delayed(name, machine.engine.read)
+        machine.engine.read_s = lambda: 0.001
+    return readers
+
+
 @pytest.mark.parametrize("size_bytes", [1, LARGE_BYTES_MIN, 2**21])
 @pytest.mark.parametrize("at", ["n1", "n2", "n3", "n4"])
 def test_no_loop_waits_for_a_read_or_an_overwrite(at, size_bytes):
     async def scenario(world):
         await world.start_all()
+        await asyncio.sleep(2)  # a new cluster reads all its objects once, to index them
         await put(world, "n1", KEY, "old", WRITE, bytes_min=size_bytes)
         on_loop = watched(world)
         seen = seen_in(await get(world, at, KEY, READ))
@@ -49,8 +64,7 @@ def test_a_large_object_may_take_longer_to_read_than_replicas_have_for_small_one
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "x", WRITE, bytes_min=2**21)
-        for machine in world.machines.values():
-            machine.engine.read_s = lambda: COLD.settings.replica_timeout_s + 0.1
+        large_reads(world, COLD.settings.replica_timeout_s + 0.1)
         quorum = ReadQuorum(n=3, r=2, sloppy=False)
         assert seen_in(await get(world, at, KEY, quorum)).values == {"x"}
 
@@ -61,9 +75,7 @@ def test_only_one_replica_reads_a_large_value():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "x", WRITE, bytes_min=LARGE_BYTES_MIN)
-        reads = []
-        for name, machine in world.machines.items():
-            machine.engine.read_s = lambda name=name: reads.append(name) or READ_S
+        reads = large_reads(world, READ_S)
         await get(world, "n2", KEY, ReadQuorum(n=3, r=3))
         assert reads == ["n2"]
 
@@ -73,6 +85,7 @@ def test_only_one_replica_reads_a_large_value():
 def test_the_keys_of_a_batch_are_read_side_by_side():
     async def scenario(world):
         await world.start_all()
+        await put(world, "n1", KEY, "x", WRITE)  # an empty table has no pages
         on_loop, began_s = watched(world), world.loop.time()
         keys = [key_of(f"k{number}") for number in range(50)]
 
@@ -91,11 +104,37 @@ def test_the_keys_of_a_batch_are_read_side_by_side():
     in_world(1, COLD, scenario)
 
 
+def test_a_cached_key_does_not_wait_for_the_cold_keys_of_its_batch():
+    async def scenario(world):
+        await world.start_all()
+        keys = [key_of(f"k{number}") for number in range(20)]
+        for key in keys:
+            await put(world, "n1", key, "x", WRITE)
+        watched(world)
+        await get(world, "n1", keys[0], ReadQuorum(n=3, r=3))
+
+        async def took_s(node, key):
+            began_s = world.loop.time()
+            await node.coordinator.get(key, READ, timeout_s=10)
+            return world.loop.time() - began_s
+
+        async def read_all(node):
+            return await asyncio.gather(*(took_s(node, key) for key in keys))
+
+        cached_s, *cold_s = await world.call("n1", read_all)
+        assert cached_s < READ_S / 2 < min(cold_s)
+        assert max(cold_s) < 3 * READ_S
+        assert not world.stalls.broken_rules()
+
+    in_world(1, COLD, scenario)
+
+
 def test_a_read_does_without_a_disk_that_hangs():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "x", WRITE)
         world.machines["n1"].engine.read_s = lambda: 20.0
+        world.machines["n1"].engine.cache.evict_all()
         state = await get(world, "n1", KEY, ReadQuorum(n=3, r=2))
         assert seen_in(state).values == {"x"}
 
@@ -105,13 +144,15 @@ def test_a_read_does_without_a_disk_that_hangs():
 def test_a_write_whose_time_is_up_when_the_disk_answers_is_not_stored():
     async def scenario(world):
         await world.start_all()
+        await put(world, "n1", key_of("other"), "x", WRITE)  # an empty table has no pages
         world.machines["n2"].engine.read_s = lambda: 3.0
+        world.machines["n2"].engine.cache.evict_all()
         with pytest.raises(DynamoError):
             await put(world, "n1", KEY, "x", WRITE)
         world.crash("n1")
         world.crash("n3")
         await asyncio.sleep(5)
-        assert not world.machines["n2"].disk.count(Table.OBJECTS)
+        assert world.machines["n2"].disk.count(Table.OBJECTS) == 1
 
     in_world(1, COLD, scenario)
 

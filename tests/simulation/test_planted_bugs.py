@@ -18,6 +18,10 @@ from dynamo.errors import DynamoError
 from tests.planted import bugs as planted
 from tests.planted import ordering_bugs, query_bugs, script_bugs
 from tests.planted.bugs import Bug
+from tests.planted.disk_bugs import (
+    background_work_reads_on_the_loop,
+    delivers_hints_without_fetching_them,
+)
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
 from tests.simulation.support.nemesis import Troubles
@@ -26,6 +30,7 @@ from tests.simulation.support.plans import (
     SIBLINGS_BYTES_MAX,
     Plan,
     draw_steady,
+    with_slow_disks,
     with_small_limits,
 )
 from tests.simulation.support.redis_clients import Commands
@@ -88,6 +93,16 @@ def with_settings(plan: Plan, **settings: float | bool) -> Plan:
     options = plan.options
     changed = replace(options.settings, **settings)  # type: ignore[arg-type]
     return replace(plan, options=replace(options, settings=changed))
+
+
+@pytest.mark.parametrize(
+    "bug", [delivers_hints_without_fetching_them, background_work_reads_on_the_loop]
+)
+def test_a_read_that_blocks_the_event_loop_is_found(bug: Bug) -> None:
+    def outages_on_slow_disks(plan: Plan) -> Plan:
+        return with_slow_disks(with_troubles(with_quorums(plan, 2, sloppy=True), "kill"))
+
+    check_found(bug, "stalls", outages_on_slow_disks)
 
 
 def test_an_acknowledgement_before_the_commit_is_found_by_counting_copies() -> None:

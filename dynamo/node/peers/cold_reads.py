@@ -1,4 +1,4 @@
-"""Holds a request back until its objects are fetched from the disk, or space is freed for them.
+"""Holds a request back until what it reads is fetched from the disk, or space is freed for it.
 
 The usual checks run after the wait, and the request is refused if its time is up. So the wait looks
 like a network delay, which moves and tombstone collection already tolerate.
@@ -7,13 +7,13 @@ like a network delay, which moves and tombstone collection already tolerate.
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from dynamo.core.codec import written_death_ms
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Handler, IncomingCall
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
-from dynamo.rpc.messages.base import Awaits, Request
+from dynamo.rpc.messages.base import Awaits, Reply, Request
 from dynamo.rpc.messages.chunks import FillTries
 from dynamo.rpc.messages.replicas import (
     HeldLarge,
@@ -25,6 +25,8 @@ from dynamo.rpc.messages.replicas import (
 from dynamo.storage.fetcher import Fetcher
 from dynamo.storage.free_space import FreeSpace
 
+_AWAITS_OBJECTS: Final = (Awaits.CLOCKS, Awaits.STATES)
+
 
 def _own_keys(request: Request[Any]) -> Sequence[bytes]:
     """The keys that a request accesses in this node's object store; none if it is about hints."""
@@ -33,33 +35,59 @@ def _own_keys(request: Request[Any]) -> Sequence[bytes]:
     return [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
 
 
-def holds_back(
+def handle_when_fetched(
     fetcher: Fetcher,
     request: Request[Any],
     asked: IncomingCall,
     handle: Handler,
     *,
     is_own: bool = False,
-) -> bool:
-    """Whether a request must wait for its objects to be read from the disk.
+) -> None:
+    """Call `handle` once it need not wait for the disk, perhaps at once, or answer with an error.
 
-    If so, this function takes the request over: it calls `handle` later, or answers by itself.
+    If the request `is_step`, the handler may be called again until it has committed or answered.
     """
-    if request.awaits not in (Awaits.CLOCKS, Awaits.STATES):
-        return False
-    clock_only = request.awaits is Awaits.CLOCKS or getattr(request, "version_only", False)
-    awaited = [key for key in _own_keys(request) if fetcher.would_wait(key, clock_only)]
-    if not awaited:
-        return False
+    steps = fetcher.steps
+    if not request.is_step and request.awaits not in _AWAITS_OBJECTS:
+        steps.may_restart = False  # that of a handler which has sent this request
+        handle(request, asked)
+        return
+
+    def handle_once(request: Request[Any], asked: IncomingCall) -> None:
+        steps.may_restart = False
+        handle(request, asked)
+
+    def respond(answer: Reply | DynamoError) -> None:
+        steps.may_restart = False
+        asked.respond(answer)
+
+    call = IncomingCall(asked.node, asked.deadline_s, respond)
+    step = partial(_fetch_and_handle, fetcher, handle if request.is_step else handle_once, is_own)
+    steps.start(partial(_resume, request, call, step, True), asked.deadline_s)
+
+
+def _fetch_and_handle(
+    fetcher: Fetcher, handle: Handler, is_own: bool, request: Request[Any], asked: IncomingCall
+) -> None:
+    large: Sequence[bytes] = ()
+    if request.awaits in _AWAITS_OBJECTS:
+        clock_only = request.awaits is Awaits.CLOCKS or getattr(request, "version_only", False)
+        large = fetcher.require(_own_keys(request), clock_only=bool(clock_only))
+    if not large:
+        handle(request, asked)
+        return
     if type(request) is ReplicaGet and (size_bytes := fetcher.size_bytes(request.key)):
         # Large states get more time. A peer grants that time when it asks for their parts.
         if is_own:
             asked = asked._replace(deadline_s=asked.deadline_s + size_bytes / BYTES_PER_S_MIN)
         elif size_bytes > LARGE_BYTES and not request.version_only:
             asked.respond(HeldLarge(size_bytes))
-            return True
-    fetcher.fetch(awaited, asked.deadline_s, partial(_resume, request, asked, handle))
-    return True
+            return
+
+    def fetched(is_in_time: bool) -> None:
+        fetcher.steps.start(partial(_resume, request, asked, handle, is_in_time), asked.deadline_s)
+
+    fetcher.fetch(large, asked.deadline_s, fetched)
 
 
 def waits_for_space(

@@ -21,7 +21,7 @@ from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.part import Handlers, IncomingCall
-from dynamo.node.peers.cold_reads import holds_back, waits_for_space
+from dynamo.node.peers.cold_reads import handle_when_fetched, waits_for_space
 from dynamo.node.peers.epochs import Epochs
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request
@@ -69,10 +69,9 @@ class Dispatch:
             self._loop.call_soon(on_reply, node, error)
 
     def _fetch_own(self, request: Request[Any], asked: IncomingCall) -> None:
-        if not (
-            self._fetcher.is_needed
-            and holds_back(self._fetcher, request, asked, self._answer_own, is_own=True)
-        ):
+        if self._fetcher.is_needed:
+            handle_when_fetched(self._fetcher, request, asked, self._answer_own, is_own=True)
+        else:
             self._answer_own(request, asked)
 
     def _answer_own(self, request: Request[Any], asked: IncomingCall) -> None:

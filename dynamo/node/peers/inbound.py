@@ -9,7 +9,7 @@ from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.restore import BackupCheck
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.part import Handler, Handlers, IncomingCall
-from dynamo.node.peers.cold_reads import holds_back, waits_for_space
+from dynamo.node.peers.cold_reads import handle_when_fetched, waits_for_space
 from dynamo.node.peers.epochs import Epochs
 from dynamo.rpc.messages.base import EpochCheck, Request
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
@@ -63,9 +63,9 @@ class Inbound:
     def _fetch(self, request: Request[Any], asked: IncomingCall) -> None:
         if type(request) is ReplicaGet and self._delays_read(request, asked, self._fetch):
             return
-        if not (
-            self._fetcher.is_needed and holds_back(self._fetcher, request, asked, self._answer)
-        ):
+        if self._fetcher.is_needed:
+            handle_when_fetched(self._fetcher, request, asked, self._answer)
+        else:
             self._answer(request, asked)
 
     def _answer(self, request: Request[Any], asked: IncomingCall) -> None:

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from dynamo.core.chunks.heads import roots_of
@@ -109,10 +110,12 @@ class Decommissioner(Part):
         return self._hints.is_empty and not any(root_of(self._trees, p) for p in partitions)
 
     async def _forward_hints(self) -> None:
-        self._is_hint_refused = False
+        self._is_hint_refused, run_step = False, self._hints.steps.run
         for target in sorted(self._hints.targets()):
             after = 0
-            while self.is_dismissed and (rows := self._hints.rows(target, after, HINTS_AT_ONCE)):
+            while self.is_dismissed and (
+                rows := await run_step(self._hints.rows, target, after, HINTS_AT_ONCE)
+            ):
                 await self._pacer.admit(len(rows))
                 await asyncio.gather(*map(self._forward_hint, rows))
                 after = rows[-1].sequence
@@ -120,11 +123,12 @@ class Decommissioner(Part):
     async def _forward_hint(self, row: HintRow) -> None:
         """Let other nodes keep a hint, and drop it."""
         target, key = row.target, row.key
-        state, keepers = self._hints.get(target, key), self._hint_recipients(target, key)
+        read = partial(self._hints.steps.run, self._hints.get, target, key)
+        state, keepers = await read(), self._hint_recipients(target, key)
         missing = min(KEEPERS, len(self._view.placement.staying - {target})) or 1
         for node in keepers:
             # Read again: if the hint is gone, its key may have been collected everywhere.
-            if state is None or self._hints.get(target, key) != state:
+            if state is None or await read() != state:
                 return
             request: Request[Done] = ReplicaPut(key, state, "" if node == target else target)
             if node != target and roots_of(state):

@@ -124,6 +124,7 @@ class Handoff(Part):
         """
         self._view = view
         self._hints = stores.hints
+        self._steps = stores.hints.steps
         self._send = send
         self._deliver_collection_hint = deliver_collection_hint
         self._pacer = ctx.pacer
@@ -201,9 +202,8 @@ class Handoff(Part):
         after = began_after = self._next.pop(target, 0)
         try:
             while True:
-                rows = self._hints.rows(
-                    target, after, IDLE_BATCH if self._pacer.is_light else BATCH
-                )
+                limit = IDLE_BATCH if self._pacer.is_light else BATCH
+                rows = await self._steps.run(self._hints.rows, target, after, limit)
                 if not rows and not began_after:
                     break
                 if not rows:
@@ -231,6 +231,7 @@ class Handoff(Part):
         await self._pacer.admit(
             min(max(count / UNIT_HINTS, sizes_bytes[count - 1] / UNIT_BYTES), count)
         )
+        await self._steps.run(self._hints.require, rows[:count])
         deliveries = _Deliveries(count)
         for at, row in enumerate(rows[:count]):
             self._deliver(row, partial(deliveries.end, at))
@@ -285,7 +286,7 @@ class Handoff(Part):
         rows = self._hints.rows_of(target)
 
         async def work() -> None:
-            for row in rows:
+            while row := await self._steps.run(next, rows, None):
                 await self._pacer.admit(1 / UNIT_HINTS)
                 await asyncio.sleep(0)  # the pacer may admit many at once
                 if not self._can_deliver(target):
@@ -301,7 +302,8 @@ class Handoff(Part):
             self._collection_hint_targets.discard(target)
 
     async def _deliver_with_chunks(self, target: NodeId, key: bytes) -> None:
-        state, receivers = self._hints.get(target, key), self._receivers(target, key)
+        state = await self._steps.run(self._hints.get, target, key)
+        receivers = self._receivers(target, key)
         if state is None or not receivers or not roots_of(state):
             return
         for node in receivers:
@@ -313,7 +315,8 @@ class Handoff(Part):
     async def _drop_if_known(self, row: HintRow) -> None:
         """Drop a refused hint if all receivers have its write already."""
         target, key = row.target, row.key
-        state, receivers = self._hints.get(target, key), self._receivers(target, key)
+        state = await self._steps.run(self._hints.get, target, key)
+        receivers = self._receivers(target, key)
         if state is None or not receivers:
             return
         clock = clock_of(state)

@@ -17,7 +17,6 @@ time. The loop's clock only goes forward. If a slow wall clock is corrected, no 
 
 import asyncio
 import contextlib
-import itertools
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -99,6 +98,7 @@ class HintExpiry(Part):
         """Prepare the checks; `step` starts them."""
         self._view = view
         self._hints = stores.hints
+        self._steps = stores.hints.steps
         self._send = send
         self._pacer = ctx.pacer
         self._tasks = ctx.tasks
@@ -131,7 +131,7 @@ class HintExpiry(Part):
         began_s, expired_before = self._clock_s(), self._hints.counts.expired
         oldest = self._hints.oldest()
         try:
-            while rows := list(itertools.islice(oldest, HINTS_AT_ONCE)):
+            while rows := await self._steps.take(oldest, HINTS_AT_ONCE):
                 is_full = self._hints.quota.fullness > FULLNESS_MAX
                 if rows[0].hinted_at_ms >= before_ms and not is_full:
                     break
@@ -152,7 +152,7 @@ class HintExpiry(Part):
         hint to a primary that lacks it.
         """
         oldest = self._hints.oldest()
-        while is_needed() and (rows := list(itertools.islice(oldest, 4 * HINTS_AT_ONCE))):
+        while is_needed() and (rows := await self._steps.take(oldest, 4 * HINTS_AT_ONCE)):
             # Includes hints for a reachable target, which may be too full to take them.
             await self._expire_some(rows, is_urgent=True)
 
@@ -197,7 +197,7 @@ class HintExpiry(Part):
             DynamoError: a node did not answer, or the disk cannot be read.
         """
         target, key = row.target, row.key
-        state = self._hints.get(target, key)
+        state = await self._steps.run(self._hints.get, target, key)
         if state is None:
             return
         clock, is_small = clock_of(state), len(state) < LARGE_BYTES_MIN
@@ -228,7 +228,7 @@ class HintExpiry(Part):
             held = await self._held(node, row.key, version_only=False)
             return held != MISSING and decode_clock(clock_of(held)).covers(decode_clock(clock))
         # Read it again: if the hint is gone, its key may have been collected everywhere.
-        state = self._hints.get(row.target, row.key)
+        state = await self._steps.run(self._hints.get, row.target, row.key)
         if state is None or clock_of(state) != clock:
             return False
         await give(self._send, node, row.key, state, self._replica_timeout_s)

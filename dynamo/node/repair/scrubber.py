@@ -73,6 +73,7 @@ class Scrubber(Part):
         self.on_object: list[Callable[[bytes, bytes | None], Awaitable[None]]] = []
         self._trees = trees
         self._objects = objects
+        self._run_step = objects.steps.run
         self._pacer = pacer
         self._partitions = partitions
         self._has_suspects = asyncio.Event()
@@ -147,7 +148,7 @@ class Scrubber(Part):
             self._trees.begin_load(partitions)
             await committed(self._trees.barrier)
             for partition in partitions:
-                while self._trees.load_page(partition, ROWS_AT_ONCE):
+                while await self._run_step(self._trees.load_page, partition, ROWS_AT_ONCE):
                     await self._pace_load()
 
     async def _pace_load(self) -> None:
@@ -171,7 +172,7 @@ class Scrubber(Part):
         trees.begin_load([partition])
         try:
             await committed(trees.barrier)
-            while load_page():
+            while await self._run_step(load_page):
                 await self._pace_load()
         except DynamoError:
             trees.unload([partition])
@@ -206,21 +207,35 @@ class Scrubber(Part):
         """
         objects, after, more = self._objects, b"", True
         while more:
-            entries, more = self._trees.index.page(partition, after, OBJECTS_AT_ONCE)
+            entries, more = await self._run_step(
+                self._trees.index.page, partition, after, OBJECTS_AT_ONCE
+            )
             await self._fetch([key for _, key, _ in entries if key and key not in objects.large])
             for entry in entries:
                 await self._check_entry(entry)
                 after = entry.storage_key
             await self._pace(len(entries), rate_max)
         after = b""
-        while storage_keys := objects.storage_keys(partition, after, OBJECTS_AT_ONCE):
+        while storage_keys := await self._run_step(
+            objects.storage_keys, partition, after, OBJECTS_AT_ONCE
+        ):
             keys = [await objects.key_at(storage_key) for storage_key in storage_keys]
-            if unindexed := [key for key in keys if key and not self._trees.index.holds(key)]:
+            if unindexed := await self._run_step(self._unindexed, [*filter(None, keys)]):
                 await self._fetch(unindexed)
             for key in unindexed:
                 await self._check(key)
             after = storage_keys[-1]
             await self._pace(len(storage_keys), rate_max)
+
+    def _unindexed(self, keys: Sequence[bytes]) -> list[bytes]:
+        self._objects.fetcher.require_index(keys)
+        return [key for key in keys if not self._trees.index.holds(key)]
+
+    def _inspect(self, key: bytes) -> tuple[bytes | None, bool]:
+        """The durable state of a key, and whether its index entry matches it."""
+        self._objects.fetcher.require_index([key])
+        state = self._objects.inspect(key)
+        return state, self._trees.index.is_right(key, state)
 
     async def _fetch(self, keys: Sequence[bytes]) -> None:
         until_s = asyncio.get_running_loop().time() + FETCH_S_MAX
@@ -252,15 +267,14 @@ class Scrubber(Part):
         """
         if key in self._objects.large:
             await self._fetch([key])
-        state = self._objects.inspect(key)
-        is_right = self._trees.index.is_right(key, state)
+        state, is_right = await self._run_step(self._inspect, key)
         for check in self.on_object:
             await check(key, state)
         if is_right:
             return
         with contextlib.suppress(StorageError):
             await committed(lambda on_commit: self._objects.after_newest(key, on_commit))
-        if self._trees.index.is_right(key, self._objects.get(key)):
+        if (await self._run_step(self._inspect, key))[1]:
             return
         self.entries_repaired += 1
         await committed(

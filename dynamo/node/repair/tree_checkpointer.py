@@ -197,7 +197,7 @@ class TreeCheckpointer(Part):
         engine, start = self._engine, self._trimmed
         if start >= stop:
             return []
-        rows = engine.scan(Table.META, start, stop, limit, bytes_max)
+        rows = await engine.steps.run(engine.scan, Table.META, start, stop, limit, bytes_max)
         # A damaged storage key may be out of order, and must not lead backwards.
         return [row for row in rows if row[0] >= start]
 

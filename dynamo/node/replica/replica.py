@@ -145,14 +145,16 @@ class Replica(Part):
         return not condition or self._conditions.admits(key, condition)
 
     def check_free_space(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
-        """Check that there is space for a hint now.
+        """Check that there is space for a hint now. If that needs the disk, `put` decides.
 
         Raises:
             HintsFull: there is no space.
             StorageError: the disk cannot be read, or the state refers to chunks.
         """
         _check_has_no_chunks(state)
-        self._hints.growth_bytes(stands_in_for, key, state)
+        hints = self._hints
+        if not hints.held_for(stands_in_for).hints or hints.is_cached(stands_in_for, key):
+            hints.growth_bytes(stands_in_for, key, state)
 
     def outcome(self, error: DynamoError | None) -> Done | DynamoError:
         """The answer to a write, after its commit. Failed commits are counted and logged."""
@@ -217,7 +219,9 @@ class Replica(Part):
 
     def own_copies(self, keys: Sequence[bytes], version_only: Sequence[bool]) -> list[bytes | None]:
         """`own_copy` for each key. The conditions that all keys share are checked once."""
-        is_plain = not self.fetcher.is_needed and self._refill.is_over and not self._unverified
+        is_plain = self._refill.is_over and not self._unverified
+        if self.fetcher.is_cold and not self.fetcher.steps.may_restart:
+            is_plain = is_plain and not self.fetcher.uncached(keys, ())
         if not is_plain or (states := self._objects.get_page(keys)) is None:
             return [*map(self.own_copy, keys, version_only)]
         self._counters.vnode_gets += len(keys)

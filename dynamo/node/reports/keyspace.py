@@ -128,6 +128,8 @@ class KeySampler:
 
     def _sample_live_keys(self, storage_keys: Sequence[bytes], partitions: float) -> KeySample:
         deleted, now_ms = self._stores.deleted, self._cluster_ms()
+        for table in (Table.TOMBSTONES, Table.EXPIRIES):
+            self._engine.steps.require(table, storage_keys)
         if deleted.held:
             storage_keys = [
                 storage_key for storage_key in storage_keys if deleted.at(storage_key) is None

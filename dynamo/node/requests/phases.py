@@ -74,8 +74,6 @@ class WriteAttempt(Struct, eq=False):
         read_condition: the Paxos ballot sent with the read, which replicas may refuse. Empty for a
             put.
         write_condition: the ordering stamp sent with the new state, which replicas may refuse.
-        is_local_copy_cached: its batch has just read the local copy, so a small copy is in the
-            page cache.
         written: the encoded state with its dot; empty if the key did not exist and was not created.
         is_forgotten: this node keeps nothing of that state, so no later write can include it.
     """
@@ -84,6 +82,5 @@ class WriteAttempt(Struct, eq=False):
     sends_until_s: float = 0.0
     read_condition: bytes = b""
     write_condition: bytes = b""
-    is_local_copy_cached: bool = False
     written: bytes = b""
     is_forgotten: bool = False

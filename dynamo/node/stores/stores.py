@@ -89,6 +89,7 @@ class Stores(Part):
             queued_bytes_max=ctx.config.queued_bytes_max // 2,  # the other half is not for hints
             on_change=self.watch.hint_changed,
         )
+        self.objects.fetcher.hint_rows = self.hints.storage_keys_of
         self.inflow = Inflow(ctx.clock_s)
         self.refill = Refill(
             engine, view, has_anti_entropy=ctx.config.anti_entropy, on_begin=self.inflow.note

@@ -182,7 +182,7 @@ class AntiEntropy(Part):
     async def _ask_myself(self, request: ReadTrees | ListTreeKeys) -> Reply:
         if isinstance(request, ReadTrees):
             return self._answers.digests(request)
-        return self._answers.list_keys(request)
+        return await self._objects.steps.run(self._answers.list_keys, request)
 
     def _asks(self, peer: NodeId) -> Ask:
         async def ask(request: ReadTrees | ListTreeKeys) -> Reply:
@@ -237,7 +237,10 @@ class AntiEntropy(Part):
         elif not difference.ours:
             await self._pull(peer, [key])
         else:
-            theirs, ours = await self._clock_at(peer, key), self._clock(key)
+            theirs, ours = (
+                await self._clock_at(peer, key),
+                await self._objects.steps.run(self._clock, key),
+            )
             lacking, ahead = not ours.covers(theirs), not theirs.covers(ours)
             if lacking:
                 await self._pull(peer, [key])
@@ -247,7 +250,7 @@ class AntiEntropy(Part):
                 # The digests differed but the clocks are equal, so the key was probably being
                 # written. Otherwise a hash tree entry is wrong: check ours, as the peer will check
                 # its own.
-                self._trees.check_later(key, self._objects.get(key))
+                self._trees.check_later(key, await self._objects.steps.run(self._objects.get, key))
 
     def _clock(self, key: bytes) -> DottedVersionVector:
         return held_clock(self._objects.clock(key) or b"")

@@ -34,7 +34,7 @@ from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.partition_pages import held_digests, root_of
 from dynamo.node.sync.primaries import primaries_of
 from dynamo.rpc.messages.sync import DigestsHeld, ReadDigests, ReadRoot
-from dynamo.storage.ranges import DROP_KEYS_MAX, Range, drop_page, range_of
+from dynamo.storage.ranges import DROP_KEYS_MAX, DroppedPage, Range, drop_page, range_of
 from dynamo.storage.records import partition_prefix
 
 log = logging.getLogger(__name__)
@@ -198,11 +198,20 @@ class Orphans(Part):
         root = root_of(trees, partition)
         if not await self._is_confirmed(partition, root, primaries):
             return
+
+        def drop(storage_keys: Range, root: int) -> DroppedPage | None:
+            is_same = self._view.ring.changed(partition) == stage
+            if (
+                not is_same
+                or trees.trees_of(partition) is None
+                or root_of(trees, partition) != root
+            ):
+                return None
+            return drop_page(self._objects, trees, storage_keys, lambda _error: None)
+
         rest: Range | None = range_of(partition_prefix(partition))
-        while rest and root and self._view.ring.changed(partition) == stage:
-            if trees.trees_of(partition) is None or root_of(trees, partition) != root:
-                return
-            keys, kept, rest = drop_page(self._objects, trees, rest, lambda _error: None)
+        while rest and root and (page := await self._objects.steps.run(drop, rest, root)):
+            keys, kept, rest = page
             root = 0 if kept else root_of(trees, partition)
             await self._dropped(partition, keys)
             await self._pacer.admit(keys / UNIT_KEYS)
@@ -239,18 +248,25 @@ class Orphans(Part):
             for start in range(0, len(keys), DROP_KEYS_MAX):
                 some = keys[start : start + DROP_KEYS_MAX]
                 await self._pacer.admit(len(some) / UNIT_KEYS)
+                # A removal needs free space too, and on a full disk only a small one may find it.
+                dropped = 0
+                for page in [some] if self._objects.has_free_space else [[key] for key in some]:
+                    dropped += await self._objects.steps.run(
+                        self._drop, partition, stage, page, confirmed
+                    )
+                await self._dropped(partition, dropped)
                 if self._view.ring.changed(partition) != stage:
                     return
-                await self._drop(partition, some, confirmed)
 
-    async def _drop(self, partition: int, keys: list[bytes], confirmed: dict[bytes, int]) -> None:
+    def _drop(
+        self, partition: int, stage: int, keys: list[bytes], confirmed: dict[bytes, int]
+    ) -> int:
         """Drop the keys that still have their confirmed digests. Failed drops are retried later."""
+        if self._view.ring.changed(partition) != stage:
+            return 0
         rows = zip(keys, self._trees.index.digests(keys), strict=True)
         same = {key: digest for key, digest in rows if digest == confirmed[key]}
-        # A removal needs free space too, and on a full disk only a small one may find it.
-        pages = [same] if self._objects.has_free_space else [{key: same[key]} for key in same]
-        dropped = sum(self._objects.drop(page, lambda _error: None) for page in pages)
-        await self._dropped(partition, dropped)
+        return self._objects.drop(same, lambda _error: None)
 
     async def _dropped(self, partition: int, keys: int) -> None:
         """Wait for the commit of a drop."""
@@ -265,7 +281,9 @@ class Orphans(Part):
         self, partition: int, after: bytes, primaries: tuple[NodeId, ...]
     ) -> tuple[dict[bytes, int], bytes]:
         """The digests of the next keys with these primaries, and the cursor; b"" at the end."""
-        entries, more = self._trees.index.page(partition, after, PAGE_KEYS_MAX, self._bytes_max)
+        entries, more = await self._objects.steps.run(
+            self._trees.index.page, partition, after, PAGE_KEYS_MAX, self._bytes_max
+        )
         readable = {key: digest for _, key, digest in entries if key and digest}
         if len(readable) < len(entries):
             self._trees.recheck([partition])
@@ -294,7 +312,7 @@ class Orphans(Part):
 
     async def _given(self, node: NodeId, key: bytes) -> bool:
         await self._pacer.admit(1 / 4)
-        state = self._objects.get(key)
+        state = await self._objects.steps.run(self._objects.get, key)
         try:
             if state is not None:
                 await give(self._send, node, key, state, self._call_timeout_s)

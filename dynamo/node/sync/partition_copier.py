@@ -113,11 +113,11 @@ class PartitionCopier:
         page = await self._listed(partition, source, cursor.after)
         await self._budget.pause(partition, len(page.keys) / PAGE_KEYS_MAX, page.pause_ms)
         if page.keys and not cursor.is_sampled and self._view.level >= ReadRange.level:
-            cursor.to_stream = self._to_stream(partition, page)
+            cursor.to_stream = await self._objects.steps.run(self._to_stream, partition, page)
         cursor.is_sampled = True
         if cursor.to_stream is not None:
             return 0
-        lacking = [*compress(page.keys, self._are_lacking(page))]
+        lacking = [*compress(page.keys, await self._objects.steps.run(self._are_lacking, page))]
         fetched = await self._puller.pull(source, lacking, self._budget.pace_of(partition))
         cursor.after, cursor.is_compared = page.last, not page.last
         return fetched

@@ -1,11 +1,11 @@
 """Tells the new replicas of a partition what this node holds of it (`new_replicas.py`)."""
 
 from collections.abc import Sequence
-from functools import reduce
+from functools import partial, reduce
 from operator import xor
 from typing import Final
 
-from dynamo.errors import BadRequest, DynamoError, NotReady, StorageError
+from dynamo.errors import BadRequest, NotReady, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.stores.stores import Stores
@@ -25,6 +25,7 @@ class Inventory(Part):
         self, ctx: NodeContext, stores: Stores, budget: CopyBudget, *, page_bytes_max: int
     ) -> None:
         self._trees = stores.trees
+        self._steps = stores.objects.steps
         self._budget = budget
         self._partitions = ctx.cluster.partitions
         self._page_bytes_max = page_bytes_max
@@ -42,10 +43,10 @@ class Inventory(Part):
             raise BadRequest(f"there is no partition {request.partition}")
 
         def respond(error: StorageError | None) -> None:
-            try:
-                asked.respond(self._page(request) if error is None else error)
-            except DynamoError as failure:
-                asked.respond(failure)
+            if error is None:
+                self._steps.answer(partial(self._page, request), asked.respond)
+            else:
+                asked.respond(error)
 
         if not self._trees.complete:
             raise NotReady("the index of the hash trees is being made")

@@ -10,6 +10,7 @@ requires. A record that fails its checksum is left out.
 
 import asyncio
 from collections.abc import Iterable
+from functools import partial
 from itertools import compress
 from typing import Final
 
@@ -110,14 +111,10 @@ class RangeStreamer(Part):
             min(self._paced(partition, asked_bytes, asked_bytes), self._page_bytes_max),
         )
 
-        def respond() -> None:
-            try:
-                asked.respond(
-                    self._page(partition, *self._objects.read_range(start, stop, *limits))
-                )
-            except DynamoError as error:
-                asked.respond(error)
+        def read() -> RangePage:
+            return self._page(partition, *self._objects.read_range(start, stop, *limits))
 
+        respond = partial(self._objects.steps.answer, read, asked.respond)
         if self._budget.has_clients or self._objects.fetcher.is_needed:
             self._objects.prefetch_range(start, stop, *limits, respond)
         else:

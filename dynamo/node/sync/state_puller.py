@@ -11,10 +11,10 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import chain
-from typing import Final
+from typing import Any, Final
 
 from dynamo.core.ids import NodeId
-from dynamo.errors import ChunksMissing, Corrupted, DynamoError, ProtocolError
+from dynamo.errors import ChunksMissing, Corrupted, DeadlineExceeded, DynamoError, ProtocolError
 from dynamo.node.calls import Send, checked
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
@@ -77,12 +77,7 @@ class StatePuller(Part):
             listener()
 
     def _on_read(self, request: ReadStates, asked: IncomingCall) -> None:
-        def respond() -> None:
-            try:
-                asked.respond(self._states(request))
-            except DynamoError as error:
-                asked.respond(error)
-
+        respond = partial(self._objects.steps.answer, partial(self._states, request), asked.respond)
         self._objects.prefetch(request.keys[:PAGE_KEYS_MAX], self.page_bytes_max, respond)
 
     def _states(self, request: ReadStates) -> StatesHeld:
@@ -142,7 +137,8 @@ class StatePuller(Part):
             DynamoError: the peer did not answer, a state does not decode, or the disk refused.
         """
         ended: asyncio.Future[R | DynamoError] = asyncio.get_running_loop().create_future()
-
+        clock_s = asyncio.get_running_loop().time
+        until_s = clock_s() + self._call_timeout_s
         refused: list[tuple[R, float]] = []
 
         def end(outcome: R | DynamoError) -> None:
@@ -155,10 +151,25 @@ class StatePuller(Part):
                 return
             try:
                 states = states_in(reply)
-                self.pulled_bytes += sum(map(len, chain.from_iterable(states)))
+            except DynamoError as error:
+                end(error)
+                return
+            self.pulled_bytes += sum(map(len, chain.from_iterable(states)))
+            step = partial(merge, reply, states, arrived_s := clock_s())
+            if arrived_s < until_s:
+                self._objects.steps.start(step, until_s)
+            else:  # a large state, which has had more time
+                step()
+
+        def merge(reply: Any, states: _States, arrived_s: float) -> None:  # noqa: ANN401  an `R`
+            try:
+                # It is in flight until it is merged, and its key may be collected meanwhile.
+                if arrived_s < until_s <= clock_s():
+                    raise DeadlineExceeded(definite=True)
+                self._objects.fetcher.require([key for key, _ in states])
                 self._objects.merge_batch(states, lambda error: end(error or reply))
             except ChunksMissing:
-                refused.append((reply, asyncio.get_running_loop().time()))
+                refused.append((reply, arrived_s))
                 end(reply)
             except DynamoError as error:
                 end(error)

@@ -26,6 +26,7 @@ from dynamo.rpc.messages.tombstones import (
     TombstoneStands,
 )
 from dynamo.rpc.server import Respond
+from dynamo.storage.engine import Table
 from dynamo.storage.records import PARTITION_BYTES
 
 KEYS_MAX = 200
@@ -127,11 +128,10 @@ class TombstoneAnswers(Part):
         """Answer after all pending writes are on disk."""
 
         def on_commit(error: StorageError | None) -> None:
-            try:
-                reply: Reply | DynamoError = answer() if error is None else error
-            except StorageError as failure:
-                reply = failure
-            respond(reply)
+            if error is None:
+                self._objects.steps.answer(answer, respond)
+            else:
+                respond(error)
 
         self._trees.barrier(on_commit)
 
@@ -182,6 +182,8 @@ class TombstoneAnswers(Part):
         )
         prefixes = {storage_key[:PARTITION_BYTES] for storage_key in storage_keys}
         hinted = tuple(one for one in prefixes if self._watch.keeps_hints(int.from_bytes(one)))
+        if hinted:
+            objects.steps.require(Table.HINTS, [*self._hints.storage_keys_of(keys)])
         for at, storage_key in enumerate(storage_keys) if unquiet or hinted else ():
             if standings[at] != _SETTLED:
                 continue

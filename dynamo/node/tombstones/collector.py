@@ -88,7 +88,6 @@ import asyncio
 import logging
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import islice
 from typing import NamedTuple, Protocol
 
 from dynamo.core.deaths import death_ms
@@ -105,6 +104,7 @@ from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
 from dynamo.node.tombstones.questions import SETTLING, CollectableKey, TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds, Round
+from dynamo.storage.engine import Table
 from dynamo.storage.tombstones import DuePage, KeyList
 
 log = logging.getLogger(__name__)
@@ -193,6 +193,7 @@ class TombstoneCollector(Part):
         self._view = view
         self._store = store
         self._objects = stores.objects
+        self._steps = stores.objects.steps
         self._watch = stores.watch
         self._rounds = rounds
         self._questions = questions
@@ -231,6 +232,7 @@ class TombstoneCollector(Part):
         )
 
     def _count_owned(self) -> int:
+        self._store.require_all()
         return sum(
             len(self._store.page(partition, b"", COUNTED_MAX)[0])
             for partition in self._store.partitions()
@@ -259,8 +261,8 @@ class TombstoneCollector(Part):
             StorageError: the disk cannot be read.
         """
         found, left = TombstoneTally(), Counter[Proof | None]()
-        owned = (partition for partition in self._store.partitions() if self._owns(partition))
-        while partitions := list(islice(owned, PARTITIONS_MAX)):
+        owned = filter(self._owns, self._store.partitions()) if self._store.held else None
+        while owned and (partitions := await self._steps.take(owned, PARTITIONS_MAX)):
             await self._check(partitions, found, left)
         self._waiting, self.waiting_for = found, left
         if found.collected:
@@ -298,6 +300,7 @@ class TombstoneCollector(Part):
                 if obstacle or check is None:
                     found.wait(keys.values(), obstacle or SETTLING)
                     continue
+                await self._steps.run(self._require, keys, check)
                 check.collectable.extend(self._collectable(partition, keys, check, found))
                 while len(check.collectable) >= KEYS_MAX:
                     left[proof] -= await self._collect_all(
@@ -329,7 +332,9 @@ class TombstoneCollector(Part):
         for partition in partitions:
             after, more = b"", True
             while more:
-                page = self._store.due(partition, after, CHECKED_AT_ONCE, self._due_ms())
+                page = await self._steps.run(
+                    self._store.due, partition, after, CHECKED_AT_ONCE, self._due_ms()
+                )
                 after, more = page.end, page.end != b""
                 yield partition, page
                 checked += len(page.rows) + (page.read - len(page.rows)) // SKIPPED_PER_CHECK
@@ -340,6 +345,12 @@ class TombstoneCollector(Part):
     def _due_ms(self) -> int:
         """Keys that expire after this instant are skipped."""
         return NEVER_MS
+
+    def _require(self, keys: Mapping[bytes, bytes], check: _CollectionBatch) -> None:
+        """`StepRunner.require` for the objects that `_collectable` reads."""
+        if self._steps.may_restart:
+            settling = self._watch.unquiet(keys, check.settled.clocks[self._view.me])
+            self._steps.require(Table.OBJECTS, [one for one in keys if one not in settling])
 
     def _collectable(
         self,

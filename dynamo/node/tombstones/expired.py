@@ -66,7 +66,7 @@ class ExpiredKeyCollector(TombstoneCollector):
         self.waiting = await self._count_waiting()
 
     async def _count_waiting(self) -> ExpiredKeys:
-        partitions = [*self._store.partitions()]
+        partitions = await self._steps.take(self._store.partitions()) if self.held else []
         sample = partitions[:: 1 + self.held // COUNTED_ENTRIES]
         keys = size_bytes = 0
         async for _, expired in self._paced(sample):

@@ -98,6 +98,7 @@ class Request(Message, Generic[R]):
     fence: ClassVar[EpochCheck]
     is_write: ClassVar[bool]
     awaits: ClassVar[Awaits]
+    is_step: ClassVar[bool]
     level: ClassVar[int]
     added: ClassVar[int]
     replies: ClassVar[frozenset[type[Reply]]]
@@ -115,6 +116,7 @@ def request(
     fence: EpochCheck,
     is_write: bool,
     awaits: Awaits,
+    is_step: bool = False,
     level: int = 1,
     added: int = 0,
     or_else: type[Reply] | None = None,
@@ -126,6 +128,8 @@ def request(
         fence: how the receiver checks its epoch.
         is_write: it changes what the receiver stores, so a removed node refuses it.
         awaits: what the receiver waits for before it handles the request.
+        is_step: its handler reads the disk, and may start again if it would wait for a page
+            (`storage/steps.py`). So it must do no harm to leave the handler at any read.
         level: it is sent only to nodes whose program knows this level.
         added: the number of trailing fields that are omitted for a node of level 1.
         or_else: a further reply, which the layer that sends the request hides from its callers.
@@ -142,7 +146,7 @@ def request(
         [answer] = get_args(vars(cls)["__orig_bases__"][0])
         cls.replies = frozenset(filter(None, [*(get_args(answer) or [answer]), or_else]))
         cls.fence, cls.is_write, cls.awaits, cls.level = fence, is_write, awaits, level
-        cls.added = added
+        cls.is_step, cls.added = is_step, added
         _enter(cls, number, REQUESTS)
         return cls
 

@@ -46,7 +46,7 @@ class ChunksWanted(Reply):
     took_ms: int = 0
 
 
-@request(212, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.STATES, level=4)
+@request(212, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.STATES, is_step=True, level=4)
 class FillTries(Request[ChunksWanted]):
     """Sends chunks of a large collection to the peer, before the head that refers to them.
 
@@ -67,7 +67,7 @@ class ChunksHeld(Reply):
     pause_ms: int = 0
 
 
-@request(214, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, level=4)
+@request(214, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, is_step=True, level=4)
 class ReadChunks(Request[ChunksHeld]):
     """Reads the chunks among `ids` that the peer has, last id first, until a page is full.
 
@@ -89,7 +89,7 @@ class ReadChunks(Request[ChunksHeld]):
     pace: Pace = Pace.NONE
 
 
-@request(217, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=5)
+@request(217, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, is_step=True, level=5)
 class StoreCollectionHint(Request[Done]):
     """Stores a large collection's root record, without its chunks, as a hint for `target`.
 

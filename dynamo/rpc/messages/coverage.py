@@ -36,7 +36,7 @@ class KeysPage(Reply):
     last: bytes
 
 
-@request(7, fence=EpochCheck.PARTITION, is_write=False, awaits=Awaits.NOTHING)
+@request(7, fence=EpochCheck.PARTITION, is_write=False, awaits=Awaits.NOTHING, is_step=True)
 class ListKeys(Request[KeysPage]):
     """Lists the keys that the peer holds of one bucket in one partition.
 
@@ -77,7 +77,7 @@ class RowsPage(Reply):
     until: bytes
 
 
-@request(58, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(58, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.NOTHING, is_step=True, level=3)
 class FindRows(Request[RowsPage]):
     """Runs a query on the peer's own copies in some partitions.
 

@@ -18,7 +18,7 @@ class MembersSelected(Reply):
     is_merging: bool = False
 
 
-@request(205, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, level=4)
+@request(205, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, is_step=True, level=4)
 class SelectMembers(Request[MembersSelected]):
     """Runs packed queries on the members of a large collection, at the cluster time `now_ms`.
 

@@ -90,6 +90,6 @@ class ProgressMade(Reply):
     progress: bytes
 
 
-@request(25, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(25, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, is_step=True)
 class ReadProgress(Request[ProgressMade]):
     """Asks how far the peer's part in the current move is."""

@@ -189,7 +189,7 @@ class RegionTrees(Request[DigestsHeld]):
     epoch: int = ANY_EPOCH
 
 
-@request(166, fence=EpochCheck.KEYS, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(166, fence=EpochCheck.KEYS, is_write=False, awaits=Awaits.NOTHING, is_step=True, level=3)
 class RegionDigests(Request[DigestsHeld]):
     """Reads the digests of a node's copies of some keys. The contact passes it on.
 
@@ -353,7 +353,7 @@ class Prospect(Reply):
     report: bytes
 
 
-@request(174, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(174, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, is_step=True, level=3)
 class ReadProspect(Request[Prospect]):
     """Reads a peer's `Prospect`. `prefix` is a prefix of encoded keys; b"" for none."""
 

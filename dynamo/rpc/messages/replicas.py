@@ -51,7 +51,15 @@ class HeldLarge(Reply):
     size_bytes: int
 
 
-@request(3, fence=EpochCheck.KEY, is_write=False, awaits=Awaits.STATES, or_else=HeldLarge, added=1)
+@request(
+    3,
+    fence=EpochCheck.KEY,
+    is_write=False,
+    awaits=Awaits.STATES,
+    is_step=True,
+    or_else=HeldLarge,
+    added=1,
+)
 class ReplicaGet(Request[CopyHeld]):
     """Reads the peer's copy of `key`. A large copy is answered with `HeldLarge`.
 
@@ -71,7 +79,7 @@ class ReplicaGet(Request[CopyHeld]):
     ballot: bytes = b""
 
 
-@request(2, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.STATES, added=1)
+@request(2, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.STATES, is_step=True, added=1)
 class ReplicaPut(Request[Done]):
     """Merges `state` into the peer's copy of `key`. Answered once it is durable.
 
@@ -105,7 +113,7 @@ class CopiesHeld(Reply):
     skipped: Items[int]
 
 
-@request(41, fence=EpochCheck.KEYS, is_write=False, awaits=Awaits.CLOCKS, added=1)
+@request(41, fence=EpochCheck.KEYS, is_write=False, awaits=Awaits.CLOCKS, is_step=True, added=1)
 class ReplicaGets(Request[CopiesHeld]):
     """A batch of `ReplicaGet`s, none for a hint. Large states are skipped.
 
@@ -128,7 +136,7 @@ class PutsFailed(Reply):
     definite: Items[bool]
 
 
-@request(40, fence=EpochCheck.KEYS, is_write=True, awaits=Awaits.STATES, added=1)
+@request(40, fence=EpochCheck.KEYS, is_write=True, awaits=Awaits.STATES, is_step=True, added=1)
 class ReplicaPuts(Request[Done | PutsFailed]):
     """A batch of `ReplicaPut`s, none for a hint. `stamps` is empty if no key has one."""
 
@@ -155,7 +163,7 @@ class HeldPart(Reply):
     may_lack: bool
 
 
-@request(17, fence=EpochCheck.KEY, is_write=False, awaits=Awaits.STATES, added=1)
+@request(17, fence=EpochCheck.KEY, is_write=False, awaits=Awaits.STATES, is_step=True, added=1)
 class ReplicaGetPart(Request[HeldPart]):
     """Reads one part of the peer's large copy of `key`.
 
@@ -307,7 +315,7 @@ class ClocksHeld(Reply):
     may_lack: bool
 
 
-@request(31, fence=EpochCheck.KEY, is_write=False, awaits=Awaits.CLOCKS, level=2)
+@request(31, fence=EpochCheck.KEY, is_write=False, awaits=Awaits.CLOCKS, is_step=True, level=2)
 class FindCopies(Request[ClocksHeld]):
     """Asks what the peer holds of an encoded key, as its own copy or as hints."""
 

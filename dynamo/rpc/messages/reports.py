@@ -16,7 +16,7 @@ class ReportMade(Reply):
     body: bytes
 
 
-@request(48, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(48, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, is_step=True)
 class AskReport(Request[ReportMade]):
     """Asks for the peer's part of a report for operators.
 

@@ -20,7 +20,7 @@ class SpaceForKey(Reply):
     is_short: bool
 
 
-@request(230, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=5)
+@request(230, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, is_step=True, level=5)
 class ReadSpace(Request[SpaceForKey]):
     """Asks a replica how much space it has for `key`, an encoded key."""
 

@@ -61,7 +61,7 @@ class TreeKeys(Reply):
     last: bytes
 
 
-@request(9, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.WITNESSES)
+@request(9, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.WITNESSES, is_step=True)
 class ListTreeKeys(Request[TreeKeys]):
     """Lists the keys below nodes of the peer's hash trees.
 
@@ -120,7 +120,7 @@ class DigestsHeld(Reply):
     digests: Items[int]
 
 
-@request(27, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(27, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, is_step=True)
 class ReadDigests(Request[DigestsHeld]):
     """Reads the digests of the peer's copies of several keys.
 

@@ -52,7 +52,7 @@ class TombstoneStands(Reply):
     standings: Items[int]
 
 
-@request(20, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES)
+@request(20, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, is_step=True)
 class TombstoneAsk(Request[TombstoneStands]):
     """Asks whether the peer has held exactly these states of deleted keys since a moment.
 
@@ -80,7 +80,7 @@ class TombstonesKept(Reply):
     keys: Items[bytes]
 
 
-@request(15, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.STATES)
+@request(15, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.STATES, is_step=True)
 class TombstoneCollect(Request[TombstonesKept]):
     """Asks the peer to collect those deleted keys whose states are exactly these.
 

@@ -31,6 +31,7 @@ from dynamo.storage.chunks.rows import chunk_in, row_of, row_prefix
 from dynamo.storage.chunks.walks import TrieSet, TrieWalk
 from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, RemovalBatch, Table
 from dynamo.storage.free_space import FreeSpace
+from dynamo.storage.steps import PageMiss
 
 SLICE_CHUNKS: Final = 128
 """How many chunks are stored or freed in one turn of the event loop. That takes about 4 ms."""
@@ -160,7 +161,19 @@ class KeyChunks:
 
     def next_slice(self, walk: TrieWalk, others: TrieSet) -> dict[ChunkId, bytes]:
         """Continue a walk for one turn of the event loop. Returns the chunks that `others` lack."""
-        return dict(islice(walk.not_in(others, self, SLICE_BYTES), SLICE_CHUNKS))
+        found: dict[ChunkId, bytes] = {}
+        try:
+            found.update(islice(walk.not_in(others, self, SLICE_BYTES), SLICE_CHUNKS))
+        except PageMiss:
+            if not found:  # otherwise the slice ends here, since the walk has passed these chunks
+                self.require(islice(reversed(walk.waiting), SLICE_CHUNKS))
+                raise
+        return found
+
+    def require(self, ids: Iterable[ChunkId]) -> None:
+        """`StepRunner.require` for some chunks."""
+        if (steps := self._table.engine.steps).may_restart:
+            steps.require(Table.CHUNKS, [self.prefix + chunk_id for chunk_id in ids])
 
     def add(self, chunk_id: ChunkId, data: bytes, chunk: TrieChunk) -> None:
         """Cache a chunk made by an update. It is stored and sent with a head that refers to it."""

@@ -12,7 +12,7 @@ from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkTable, KeyChunks, Roots
 from dynamo.storage.chunks.rows import row_prefix
 from dynamo.storage.companions import UNREAD, ObjectChange, OnQueued
-from dynamo.storage.engine import Engine, Operation, RemovalBatch, Table
+from dynamo.storage.engine import Engine, KeyRange, Operation, RemovalBatch, Table
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, unseal
 
@@ -110,6 +110,11 @@ class ChunkStore:
             ChunksMissing: a head cannot be stored yet.
             CodecError: a chunk is malformed.
         """
+        if self.exist and self.engine.steps.may_restart:
+            unread = [row_prefix(one.storage_key) for one in changes if one.before is UNREAD]
+            self.engine.steps.require_ranges(
+                *[KeyRange(Table.CHUNKS, one, after_prefix(one), 1, values=False) for one in unread]
+            )
         planned: _Planned = []
         for change in changes:
             after = roots_of(change.after) if change.after and not change.is_plain else []

@@ -45,15 +45,10 @@ def sweep_rows(
         Overloaded: too much waits for the disk.
         StorageError: the disk cannot be read.
     """
-    freed, missing = 0, list[MissingChunk]()
-    for storage_key, own in groupby(rows, lambda row: storage_key_in(*row)):
-        if storage_key is None:
-            # If a key needs these damaged rows, the next sweep of the partition finds them missing.
-            damaged = [DeleteRow(Table.CHUNKS, row_key) for row_key, _ in own]
-            store.engine.commit(damaged, _ignore)
-            store.sweep_later(damaged[0].key[:1])
-            continue
-        chunks = store.at(storage_key)
+    by_key = [(name, [*own]) for name, own in groupby(rows, lambda row: storage_key_in(*row))]
+    store.engine.steps.require(Table.OBJECTS, [name for name, _ in by_key if name is not None])
+    missing, batches = list[MissingChunk](), list[tuple[KeyChunks, ChunkBatch]]()
+    for chunks, own in [(store.at(name), own) for name, own in by_key if name is not None]:
         with suppress(Corrupted):  # the head is lost; its replacement asks for another sweep
             if garbage := _garbage_among(own, chunks, missing):
                 batch = ChunkBatch(None, deletes=garbage)
@@ -61,9 +56,15 @@ def sweep_rows(
                 # sweep may already have passed the children.
                 for data in () if chunks.is_idle else filter(None, map(chunks.stored, garbage)):
                     batch.retired += children_of(data)
-                chunks.commit(batch, _ignore)
-                freed += len(garbage)
-    return freed, missing
+                batches.append((chunks, batch))
+    # All is read before the first commit, which ends a step.
+    for own in [own for name, own in by_key if name is None]:
+        # If a key needs these damaged rows, the next sweep of the partition finds them missing.
+        store.engine.commit([DeleteRow(Table.CHUNKS, row_key) for row_key, _ in own], _ignore)
+        store.sweep_later(own[0][0][:1])
+    for chunks, batch in batches:
+        chunks.commit(batch, _ignore)
+    return sum(len(batch.deletes) for _, batch in batches), missing
 
 
 def missing_roots(chunks: KeyChunks) -> list[MissingChunk]:
@@ -88,6 +89,7 @@ def _garbage_among(
             if not needed.has(chunk_id, chunk.path):
                 garbage.append(chunk_id)
             elif isinstance(chunk, InnerChunk):
+                chunks.require(child.id for child in chunk.slots.values())
                 missing += [
                     MissingChunk(chunks, child.id, chunk.path + digit)
                     for digit, child in chunk.slots.items()

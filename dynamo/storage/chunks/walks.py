@@ -11,6 +11,7 @@ from typing import Protocol
 
 from dynamo.core.chunks.chunk import ChunkId, InnerChunk, Ref, TrieChunk
 from dynamo.errors import ChunksMissing, CodecError
+from dynamo.storage.steps import PageMiss
 
 _Subtries = dict[ChunkId, bool]
 """Chunk ids, each mapped to whether its trie is `whole` (see `TrieSet`)."""
@@ -113,6 +114,7 @@ class TrieWalk:
         Raises:
             ChunksMissing: as `TrieSet.descend`.
             CodecError: a chunk does not decode, or does not belong where it is referred to.
+            PageMiss: the walk can be continued.
         """
         waiting, visited = self.waiting, set()
         near: dict[ChunkId, _Subtries] = {}  # avoids descending from the roots each time
@@ -120,16 +122,20 @@ class TrieWalk:
             chunk_id, start = waiting.popitem()
             if chunk_id in others.roots and not start:
                 continue
-            if (data := chunks.find(chunk_id)) is None:
-                self.lacking[chunk_id] = start
-                continue
-            bytes_max -= len(data)
-            chunk = chunks.load(chunk_id)
-            if not (path := chunk.path).startswith(start):
-                raise CodecError("a chunk of a large collection is out of place")
-            starts = near.pop(chunk_id, others.roots)
-            if chunk_id in visited or (found := others.descend(starts, chunk_id, path)) is None:
-                continue
+            try:
+                if (data := chunks.find(chunk_id)) is None:
+                    self.lacking[chunk_id] = start
+                    continue
+                bytes_max -= len(data)
+                chunk = chunks.load(chunk_id)
+                if not (path := chunk.path).startswith(start):
+                    raise CodecError("a chunk of a large collection is out of place")
+                starts = near.pop(chunk_id, others.roots)
+                if chunk_id in visited or (found := others.descend(starts, chunk_id, path)) is None:
+                    continue
+            except PageMiss:
+                waiting[chunk_id] = start
+                raise
             visited.add(chunk_id)
             if type(chunk) is InnerChunk:
                 ends, alike = found

@@ -21,12 +21,14 @@ import lmdb
 from dynamo.config import MAP_BYTES_UNLIMITED
 from dynamo.errors import Corrupted, StartupError, StorageError
 from dynamo.storage.commits import CommitQueue, QueuedCommit
+from dynamo.storage.disk.cold_reads import ColdReads
 from dynamo.storage.disk.lmdb_check import DATA_FILE, REMEDY
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.disk.readers import ReaderThreads
-from dynamo.storage.engine import Batch, CommitCounts, OnCommit, Size, Table
+from dynamo.storage.engine import Batch, CommitCounts, KeyRange, OnCommit, Size, Table
+from dynamo.storage.steps import StepRunner
 
 Durability = Literal["fsync", "os"]
 """When a batch counts as durable: once it is on the disk, or once the operating system has it.
@@ -92,9 +94,11 @@ class LmdbEngine:
             raise StartupError(f"{error}; {REMEDY}") from error
         except (lmdb.Error, OSError) as error:
             raise StartupError(f"the store in {path} cannot be opened: {error}") from error
-        self._overlay = overlay = self._store.overlay
-        self.get, self.scan, self.count = overlay.get, overlay.scan, overlay.count
-        self.get_all, self.keys, self.may_hold = overlay.get_all, overlay.keys, overlay.may_hold
+        self._overlay = self._store.overlay
+        self.count = self._overlay.count
+        self.steps = StepRunner(self)
+        self._cold_reads = ColdReads(self._overlay, self._lmdb.pages, self.steps)
+        self._set_cold(False)
         sys.setswitchinterval(min(_SWITCH_INTERVAL_S, sys.getswitchinterval()))
         self._loop = asyncio.get_running_loop()
         self._queue = CommitQueue(queued_bytes_max)
@@ -108,33 +112,41 @@ class LmdbEngine:
         self._groups: queue.SimpleQueue[list[QueuedCommit] | None] = queue.SimpleQueue()
         self._writer = threading.Thread(target=self._write_groups, name="commit", daemon=True)
         self._writer.start()
-        self.is_cold = False
-        self._readers = ReaderThreads(path / DATA_FILE, partial(setattr, self, "is_cold"))
+        self._readers = ReaderThreads(path / DATA_FILE, self._set_cold, self._lmdb.pages.misses)
 
     @property
     def failure(self) -> StorageError | None:
         return self._store.failure
 
+    def _set_cold(self, is_cold: bool) -> None:
+        """Choose the reads. Those of a warm store check nothing, and so cost nothing more."""
+        self.is_cold = self._lmdb.is_cold = is_cold
+        reads = self._cold_reads if is_cold else self._overlay
+        self.get, self.get_all, self.scan = reads.get, reads.get_all, reads.scan
+        self.keys, self.may_hold = reads.keys, reads.may_hold
+        self._cold_reads.forget_cached_keys()
+
+    def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
+        return self._cold_reads.uncached_keys(table, keys) if self.is_cold else ()
+
+    def is_range_cached(self, rows: KeyRange) -> bool:
+        return not self.is_cold or self._lmdb.pages.has_range(self._overlay.stored_range(rows))
+
     def prefetch(
         self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
     ) -> None:
+        def end(count: int | None) -> None:
+            self._cold_reads.note_cached_keys(table, keys[:count])
+            on_done()
+
         if keys := self._overlay.unchanged_keys(table, keys):
-            touch = partial(self._lmdb.touch, table, keys, bytes_max)
-            self._readers.run(touch, lambda _: on_done())
+            self._readers.run(partial(self._lmdb.touch, table, keys, bytes_max), end)
         else:
             on_done()
 
-    def prefetch_range(
-        self,
-        table: Table,
-        start: bytes,
-        stop: bytes | None,
-        limit: int,
-        bytes_max: int,
-        on_done: Callable[[], None],
-    ) -> None:
-        touch = partial(self._lmdb.touch_range, table, start, stop, limit, bytes_max)
-        self._readers.run(touch, lambda _: on_done())
+    def prefetch_ranges(self, ranges: Sequence[KeyRange], on_done: Callable[[], None]) -> None:
+        stored = [*map(self._overlay.stored_range, ranges)]
+        self._readers.run(partial(self._lmdb.touch_ranges, stored), lambda _: on_done())
 
     def read(
         self,
@@ -148,6 +160,7 @@ class LmdbEngine:
     def commit(self, batch: Batch, on_commit: OnCommit) -> None:
         assert not self._is_closing, "commit after close"
         self._queue.add(batch, on_commit)
+        self.steps.may_restart = False
         if not self._is_group_under_way:
             self._is_group_under_way = True
             # Deferred, so that all batches of this turn of the event loop form one group.
@@ -243,4 +256,6 @@ class LmdbEngine:
         errors = self._store.write(batches)
         if any(errors):
             batches = [batch for batch, error in zip(batches, errors, strict=True) if error is None]
+        if self.is_cold:
+            self._overlay.load_counted(batches)
         return batches, errors

@@ -14,14 +14,14 @@ import ctypes
 import os
 import struct
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import Final
 
-_NODE: Final = struct.Struct("=IHH")
-_PAGE_NUMBER: Final = struct.Struct("=Q")
-_HAS_OWN_PAGES: Final = 0x01  # F_BIGDATA
-_PAGE_HEADER_BYTES: Final = 16
+NODE: Final = struct.Struct("=IHH")
+PAGE_NUMBER: Final = struct.Struct("=Q")
+HAS_OWN_PAGES: Final = 0x01  # F_BIGDATA
+PAGE_HEADER_BYTES: Final = 16
 
 _CHUNK_BYTES: Final = 2**20
 
@@ -32,6 +32,15 @@ _get_buffer = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.py_object, _Buffer, ctypes.
 _release_buffer = ctypes.PYFUNCTYPE(None, _Buffer)(("PyBuffer_Release", ctypes.pythonapi))
 
 
+def address_of(view: memoryview) -> int:
+    """Where a view begins in memory."""
+    buffer = _Buffer()
+    _get_buffer(view, buffer, 0)
+    address = buffer[0] or 0
+    _release_buffer(buffer)
+    return address
+
+
 def extent_of(key: memoryview, page_bytes: int) -> range:
     """The bytes of the file that hold a value; none if it shares the page of its key.
 
@@ -39,14 +48,11 @@ def extent_of(key: memoryview, page_bytes: int) -> range:
         key: a view into the memory map, from a cursor with `buffers=True`.
         page_bytes: the size of the store's pages.
     """
-    buffer = _Buffer()
-    _get_buffer(key, buffer, 0)
-    address = buffer[0] or 0
-    _release_buffer(buffer)
-    size_bytes, flags, key_bytes = _NODE.unpack(ctypes.string_at(address - _NODE.size, _NODE.size))
-    if flags != _HAS_OWN_PAGES or key_bytes != len(key):
+    address = address_of(key)
+    size_bytes, flags, key_bytes = NODE.unpack(ctypes.string_at(address - NODE.size, NODE.size))
+    if flags != HAS_OWN_PAGES or key_bytes != len(key):
         return range(0)
-    [page] = _PAGE_NUMBER.unpack(ctypes.string_at(address + key_bytes, _PAGE_NUMBER.size))
+    [page] = PAGE_NUMBER.unpack(ctypes.string_at(address + key_bytes, PAGE_NUMBER.size))
     return range(page * page_bytes, page * page_bytes + size_bytes)
 
 
@@ -56,12 +62,17 @@ def read_all_ahead(file: int, extents: Iterable[range], page_bytes: int) -> None
     for extent in sorted(extents, key=attrgetter("start")):
         is_neighbour = runs and extent.start <= runs[-1].stop + 2 * page_bytes
         start = runs.pop().start if is_neighbour else extent.start
-        runs.append(range(start, extent.stop + _PAGE_HEADER_BYTES))
+        runs.append(range(start, extent.stop + PAGE_HEADER_BYTES))
+    read_side_by_side(file, runs)
+
+
+def read_side_by_side(file: int, extents: Sequence[range]) -> None:
+    """`read_ahead` for several parts of a file, which the disk is asked for at the same time."""
     if sys.platform == "linux":
-        for run in runs[1:]:
-            os.posix_fadvise(file, run.start, len(run), os.POSIX_FADV_WILLNEED)
-    for run in runs:
-        read_ahead(file, run)
+        for extent in extents:
+            os.posix_fadvise(file, extent.start, len(extent), os.POSIX_FADV_WILLNEED)
+    for extent in extents:
+        read_ahead(file, extent)
 
 
 def read_ahead(file: int, extent: range) -> None:

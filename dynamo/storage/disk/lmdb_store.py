@@ -7,7 +7,8 @@ log.
 
 import errno
 import os
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+import sys
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice, repeat, takewhile
 from pathlib import Path
@@ -24,9 +25,10 @@ from dynamo.storage.disk.lmdb_files import (
     create_store,
     reserve_lock,
 )
+from dynamo.storage.disk.lmdb_pages import PageLoader
 from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead, read_all_ahead
 from dynamo.storage.disk.lmdb_space import LmdbSpace, map_bytes, pages_bytes
-from dynamo.storage.engine import Table
+from dynamo.storage.engine import KeyRange, Table
 from dynamo.storage.free_space import is_near, wanted_of
 from dynamo.storage.records import seal, unseal
 
@@ -90,6 +92,8 @@ class LmdbStore:
     Attributes:
         position: the stored checkpoint position.
         space: how large the store is and may become.
+        pages: finds and reads the pages that are not in memory.
+        is_cold: many are not, so each operation first reads all that it needs, side by side.
     """
 
     def __init__(self, path: Path, *, sync: bool, map_bytes_max: int, partitions: int = 0) -> None:
@@ -131,6 +135,8 @@ class LmdbStore:
             self._page_bytes: int = self._env.stat()["psize"]
             self._file = os.open(data, os.O_RDONLY)
             opened.callback(os.close, self._file)
+            self.pages = PageLoader(self._env, self._file)
+            self.is_cold = False
             self.close = opened.pop_all().close
 
     def get(self, table: Table, key: bytes) -> bytes | None:
@@ -167,23 +173,38 @@ class LmdbStore:
         with self._cursor(table) as cursor:
             return convert(self._value_at(cursor)) if cursor.set_key(key) else None
 
-    def touch(self, table: Table, keys: Iterable[bytes], bytes_max: int) -> None:
-        """Bring values into the system's cache. Other threads run while the disk is read."""
-        with self._cursor(table) as cursor:
-            for _ in filter(cursor.set_key, keys):
-                if (bytes_max := bytes_max - len(self._value_at(cursor))) < 0:
-                    return
+    def touch(self, table: Table, keys: Sequence[bytes], bytes_max: int) -> int:
+        """Bring values into the system's cache, and return for how many of the keys.
 
-    def touch_range(
-        self, table: Table, start: bytes, stop: bytes | None, limit: int, bytes_max: int
-    ) -> None:
-        """As `touch`, for the first pairs with start <= key < stop (None: to the end)."""
-        extents = []
+        Other threads run while the disk is read.
+        """
+        if self.is_cold:
+            self.pages.load_keys(table, keys, _READ_AHEAD_BYTES_MIN)
         with self._cursor(table) as cursor:
-            for _ in islice(_keys_between(cursor, start, stop), limit):
+            for count, key in enumerate(keys, 1):
+                if (
+                    cursor.set_key(key)
+                    and (bytes_max := bytes_max - len(self._value_at(cursor))) < 0
+                ):
+                    return count
+        return len(keys)
+
+    def touch_ranges(self, ranges: Sequence[KeyRange]) -> None:
+        """As `touch`, for scans."""
+        if self.is_cold:
+            self.pages.load_ranges(ranges)
+        for rows in ranges:
+            self._touch_range(rows)
+
+    def _touch_range(self, rows: KeyRange) -> None:
+        extents, left_bytes = [], sys.maxsize if rows.bytes_max is None else rows.bytes_max
+        with self._cursor(rows.table) as cursor:
+            for _ in islice(_keys_between(cursor, rows.start, rows.stop), rows.limit):
+                if not rows.values:
+                    continue
                 if extent := extent_of(cursor.key(), self._page_bytes):
                     extents.append(extent)
-                if (bytes_max := bytes_max - len(extent or cursor.value())) < 0:
+                if (left_bytes := left_bytes - len(extent or cursor.value())) < 0:
                     break
         with suppress(OSError):  # reading through the map will report the error
             read_all_ahead(self._file, extents, self._page_bytes)
@@ -249,6 +270,9 @@ class LmdbStore:
             NoRoom: it does not fit; the store is as before.
             lmdb.Error: the disk failed, and nobody knows what is on it.
         """
+        for table, rows in changes.items() if self.is_cold else ():
+            # To free the pages of a value, LMDB reads the first of them.
+            self.pages.load_keys(table, [key for key, _ in rows], 1)
         try:
             # Otherwise the pages that a killed backup was reading would never be reused.
             self._env.reader_check()

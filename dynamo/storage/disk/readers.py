@@ -1,8 +1,9 @@
 """Runs disk reads in threads, off the event loop, and detects when that is needed.
 
-Nobody can tell cheaply whether one page of the map is in memory. But the system counts how often
-the process had to wait for a page (major faults), and a probe times the disk. While these waits
-would block the event loop for much of its time, the store is *cold*.
+To ask whether a page is in memory costs more than to read it from there. But the system counts how
+often the process had to wait for a page (major faults), and a probe times the disk. The store is
+*cold* while pages are missing on a slow disk, or so many on a quick one that the event loop would
+wait for half of its time. Only then do reads check their pages (`storage/steps.py`).
 """
 
 import asyncio
@@ -50,35 +51,55 @@ _ASSUMED_READ_S: Final = 0.003
 
 _COLD_S: Final = 1.0
 
+_SLOW_READ_S_MIN: Final = 0.0005
+"""On a disk this slow, a single page fault would double the latency of the requests behind it."""
+
+_SLOW_COLD_S: Final = 10.0
+"""How long after its last miss a store on a slow disk stays cold."""
+
 _T = TypeVar("_T")
 
 
 class ReaderThreads:
     """Runs reads in threads. Made and used on the event loop."""
 
-    def __init__(self, data: Path, set_cold: Callable[[bool], None]) -> None:
-        """`set_cold` is told regularly whether the store in the file `data` is cold."""
+    def __init__(
+        self, data: Path, set_cold: Callable[[bool], None], pages_read: Callable[[], int]
+    ) -> None:
+        """Start to watch the store in the file `data`.
+
+        Args:
+            data: the file.
+            set_cold: is told regularly whether the store is cold.
+            pages_read: counts the pages that were read without a page fault.
+        """
         self._data = data
         self._probes_s = deque([_ASSUMED_READ_S] * _PROBES_KEPT, _PROBES_KEPT)
         self._set_cold = set_cold
+        self._pages_read = pages_read
         self._loop = asyncio.get_running_loop()
         self._threads = ThreadPoolExecutor(THREADS, "read")
         self._reads = 0
-        self._cold_until_s = self._slow_sampling_from_s = -math.inf
-        self._timer = self._loop.call_later(_SAMPLE_S, self._sample_page_faults, _major_faults())
+        self._missed_at_s = self._blocked_at_s = -math.inf
+        self._timer = self._loop.call_later(_SAMPLE_S, self._sample_misses, self._count_misses())
 
-    def _sample_page_faults(self, faults_before: int) -> None:
-        faults, now_s = _major_faults(), self._loop.time()
-        if faults > faults_before:
-            self._slow_sampling_from_s = now_s + _COLD_S
-            if (faults - faults_before) * sorted(self._probes_s)[_PROBE_RANK] >= _BLOCKED_S_MAX:
-                self._cold_until_s = now_s + _COLD_S
+    def _count_misses(self) -> int:
+        return _major_faults() + self._pages_read()
+
+    def _sample_misses(self, misses_before: int) -> None:
+        misses, now_s = self._count_misses(), self._loop.time()
+        read_s = sorted(self._probes_s)[_PROBE_RANK]
+        if misses > misses_before:
+            self._missed_at_s = now_s
+            if (misses - misses_before) * read_s >= _BLOCKED_S_MAX:
+                self._blocked_at_s = now_s
+        is_slow = read_s >= _SLOW_READ_S_MIN and now_s < self._missed_at_s + _SLOW_COLD_S
+        is_busy = now_s < self._missed_at_s + _COLD_S
+        if misses > misses_before or (is_slow and is_busy):
             self.run(partial(_time_page_read, self._data), self._on_probe)
-        self._set_cold(now_s < self._cold_until_s)
-        sample_s = (
-            _SAMPLE_S if now_s < self._slow_sampling_from_s else until_tick_s(_QUIET_SAMPLE_S)
-        )
-        self._timer = self._loop.call_later(sample_s, self._sample_page_faults, faults)
+        self._set_cold(is_slow or now_s < self._blocked_at_s + _COLD_S)
+        sample_s = _SAMPLE_S if is_busy else until_tick_s(_QUIET_SAMPLE_S)
+        self._timer = self._loop.call_later(sample_s, self._sample_misses, misses)
 
     def _on_probe(self, took_s: float | None) -> None:
         self._probes_s.append(_ASSUMED_READ_S if took_s is None else took_s)

@@ -1,7 +1,7 @@
 """Reads the durable hints of a node: by key, in the order of delivery, or by partition."""
 
-import heapq
-from collections.abc import Callable, Iterator
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
@@ -45,6 +45,7 @@ class HintReader:
             totals: counts the hints.
             on_unreadable: called for each record or row that needs repair.
         """
+        self.steps = engine.steps
         self._engine = engine
         self._partition_of = partition_of
         self._totals = totals
@@ -118,6 +119,22 @@ class HintReader:
             self._on_unreadable(target, key)
             return None
 
+    def storage_keys_of(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+        """Some keys by the storage keys at which they may have hints, for any node."""
+        targets = self.targets() if self._totals else ()
+        return {self._storage_key(target, key): key for target in targets for key in keys}
+
+    def is_cached(self, target: NodeId, key: bytes) -> bool:
+        """Whether `get` would not wait for the disk."""
+        return not self._engine.uncached_keys(Table.HINTS, [self._storage_key(target, key)])
+
+    def require(self, rows: Iterable[HintRow]) -> None:
+        """`StepRunner.require` for the hints of some rows."""
+        if self.steps.may_restart:
+            self.steps.require(
+                Table.HINTS, [self._storage_key(one.target, one.key) for one in rows]
+            )
+
     def rows(self, target: NodeId, after: int, limit: int) -> list[HintRow]:
         """Hints for one node in the order of delivery, without their states.
 
@@ -148,20 +165,32 @@ class HintReader:
         return rows
 
     def oldest(self) -> Iterator[HintRow]:
-        """Lazily yield the hints for all nodes, oldest first.
+        """The hints for all nodes, oldest first, read lazily (`StepRunner.take`).
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        rows = [self.rows_of(target) for target in sorted(self.targets())]
-        return heapq.merge(*rows, key=lambda row: row.sequence)
+        return self._rows_of(sorted(self.targets()))
 
     def rows_of(self, target: NodeId) -> Iterator[HintRow]:
-        """Lazily yield the hints for one node, oldest first."""
-        after = 0
-        while rows := self.rows(target, after, _ROWS_AT_ONCE):
-            yield from rows
-            after = rows[-1].sequence
+        """As `oldest`, for one node."""
+        return self._rows_of([target])
+
+    def _rows_of(self, targets: Sequence[NodeId]) -> Iterator[HintRow]:
+        after = dict.fromkeys(targets, 0)
+        pages = {target: deque[HintRow]() for target in targets}
+
+        def next_row() -> HintRow | None:
+            for target in [target for target, page in pages.items() if not page]:
+                pages[target] += self.rows(target, after[target], _ROWS_AT_ONCE)
+                if pages[target]:
+                    after[target] = pages[target][-1].sequence
+                else:
+                    del pages[target]
+            oldest = min(pages.values(), key=lambda page: page[0].sequence, default=None)
+            return oldest.popleft() if oldest else None
+
+        return iter(next_row, None)
 
     def keys(self, target: NodeId, partition: int, bucket: bytes, after: bytes, limit: int) -> Page:
         """The keys of a bucket in a partition of which there are hints for one node.

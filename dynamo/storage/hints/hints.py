@@ -15,7 +15,8 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
+from functools import partial
+from itertools import islice, starmap
 from typing import Final, Literal, NamedTuple
 
 from dynamo.core.codec import clock_of, decode_siblings
@@ -51,6 +52,9 @@ _MERGE_BYTES: Final = 256
 _REMOVAL_BYTES: Final = 2**16
 _REMOVALS_MIN: Final = 64
 """A batch may always remove this many hints. More need free space for the rewritten pages."""
+
+_COLD_HINTS_MAX: Final = 512
+"""The most hints in a batch of a cold store. Checking their pages takes the event loop 5 ms."""
 
 OnDone = Callable[[DynamoError | None], None]
 """Called once on the event loop: None if the change is durable, else why nothing of it is."""
@@ -225,7 +229,12 @@ class HintStore(HintReader):
             HintsFull: there is no free space for that.
             StorageError: the disk cannot be read.
         """
-        return self.quota.growth_bytes(target, key, incoming, lambda: self.get(target, key))
+        return self.quota.growth_bytes(
+            target,
+            key,
+            incoming,
+            lambda: self.get(target, key) if self.held_for(target).hints else None,
+        )
 
     def drop(self, target: NodeId, key: bytes, delivered: bytes, on_done: OnDone) -> None:
         """Remove a delivered hint, unless another write was merged into it since.
@@ -268,13 +277,23 @@ class HintStore(HintReader):
             asyncio.get_running_loop().call_soon(self._begin)
 
     def _begin(self) -> None:
+        """Choose the hints of the next batch. Others that come while they are fetched wait."""
+        if self._unreadable:
+            self.steps.start(partial(self._commit, self._repair))
+            return
+        # On a full disk, removals may still fit without merges.
+        merges = {} if self._has_failed and self._removals else self._merges
+        removals_max = max(self._engine.size.room_bytes // _REMOVAL_BYTES, _REMOVALS_MIN)
+        names = [*dict.fromkeys((*islice(self._removals, removals_max), *merges))]
+        if self._engine.is_cold:
+            del names[_COLD_HINTS_MAX:]
+        self.steps.start(partial(self._commit, partial(self._fill, names, merges)))
+
+    def _commit(self, fill: Callable[[_HintBatch], None]) -> None:
         """Make a batch, and send it to the disk."""
         batch = _HintBatch(self._sequence)
         try:
-            if self._unreadable:
-                self._repair(batch)
-            else:
-                self._fill(batch)
+            fill(batch)
             counts = self.counts.plus(batch.counted)
             if counts != self.counts:
                 batch.operations.append(PutRow(Table.META, LEDGER_STORAGE_KEY, seal_ledger(counts)))
@@ -303,12 +322,12 @@ class HintStore(HintReader):
         batch.counted["expired"] = len(repaired.gone)
         batch.corrupted = repaired.corrupted
 
-    def _fill(self, batch: _HintBatch) -> None:
-        """Fill a batch with queued changes, removals first."""
-        # On a full disk, removals may still fit without merges.
-        merges = {} if self._has_failed and self._removals else self._merges
-        removals_max = max(self._engine.size.room_bytes // _REMOVAL_BYTES, _REMOVALS_MIN)
-        for name in dict.fromkeys((*islice(self._removals, removals_max), *merges)):
+    def _fill(self, names: list[Name], merges: dict[Name, list[_Merge]], batch: _HintBatch) -> None:
+        """Fill a batch with the queued changes of some hints."""
+        if self.steps.may_restart:
+            self.steps.require(Table.HINTS, [*starmap(self._storage_key, names)])
+            self.steps.may_restart = False  # the changes leave their queues now
+        for name in names:
             waiting = merges.get(name, [])
             taken = self._change(batch, name, self._removals.get(name, ()), waiting)
             if taken is None:
@@ -382,6 +401,7 @@ class HintStore(HintReader):
 
     def _end(self, batch: _HintBatch, counts: HintCounts, error: DynamoError | None) -> None:
         """Finish a batch: count it if it was stored, release its space and run its callbacks."""
+        self.steps.may_restart = False
         self._unreadable -= batch.repaired
         self._has_failed = error is not None
         if error is None:

@@ -167,6 +167,11 @@ def draw(seed: int, features: Mapping[str, type] = FEATURES) -> Plan:
     return plan
 
 
+def with_slow_disks(plan: Plan) -> Plan:
+    """The same, with stores that are far larger than memory, on network disks."""
+    return replace(plan, options=replace(plan.options, read_s=(0.0005, 0.002)))
+
+
 def _with_daily_troubles(rng: random.Random, plan: Plan) -> Plan:
     """Sickness, lack of space and planned work. Often alone, since other faults excuse errors."""
     if plan.has_losses or rng.random() < 0.55:

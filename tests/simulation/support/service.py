@@ -14,6 +14,7 @@ from itertools import permutations
 
 from chaos.simulation.world import World
 from tests.simulation.support.checks import Violation
+from tests.simulation.support.stalls import Stalls
 
 SETTLED_S = 5.0
 """For nodes to notice a fault or its end, and for contested claims to be decided."""
@@ -34,11 +35,15 @@ UNLUCKY_MAX = 1
 
 
 class JudgedWorld(World):
-    """A world whose `service` notes what clients were promised, and whether they got it."""
+    """A world whose `service` notes what clients were promised, and whether they got it.
+
+    Its `stalls` note where a node has waited for its disk on the event loop.
+    """
 
     def __init__(self, *args, **options):
         super().__init__(*args, **options)
         self.service = Service(self)
+        self.stalls = Stalls(self)
 
 
 class Service:

@@ -192,6 +192,7 @@ async def run_plan(world: World, seed: int, plan: Plan) -> Result:
         wrongs = await remove_on_both_sides(world, map(key_of, plan.mix.keys))
         violations = [Violation(rule="sides", key="*", text=text) for text in wrongs]
         accidents.counts[f"accident {BOTH_SIDES}"] += 1
+    violations = violations or world.stalls.broken_rules()
     for violation in violations:
         world.trace.note(str(violation))
     return Result(

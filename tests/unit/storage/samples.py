@@ -58,30 +58,29 @@ def texts(encoded):
 def objects_read_on_loop(engine):
     """A list of the storage keys of the objects that the event loop would wait for from now on.
 
-    Those are the large ones, and those that no prefetch has brought.
+    Those are the large ones, and those that are not in the cache, which this empties.
     """
-    storage_keys, cached = [], set()
-    get, scan, prefetch = engine.get, engine.scan, engine.prefetch
+    storage_keys, stalls = [], []
+    get, scan, on_stall = engine.get, engine.scan, engine.on_stall
 
-    def note(table, storage_key, record):
-        if table is Table.OBJECTS and (storage_key not in cached or len(record) >= LARGE_BYTES_MIN):
-            storage_keys.append(storage_key)
+    def note(table, rows):
+        if table is Table.OBJECTS:
+            storage_keys.extend(
+                key for key, record in rows if stalls or len(record) >= LARGE_BYTES_MIN
+            )
+        stalls.clear()
 
     def noted_get(table, storage_key):
-        record = get(table, storage_key)
-        note(table, storage_key, record or b"")
+        note(table, [(storage_key, (record := get(table, storage_key)) or b"")])
         return record
 
     def noted_scan(table, *bounds):
-        rows = scan(table, *bounds)
-        for row in rows:
-            note(table, *row)
+        note(table, rows := scan(table, *bounds))
         return rows
 
-    def noted_prefetch(table, keys, bytes_max, on_done):
-        prefetch(table, keys, bytes_max, lambda: (cached.update(keys), on_done()))
-
-    engine.get, engine.scan, engine.prefetch = noted_get, noted_scan, noted_prefetch
+    engine.cache.evict_all()
+    engine.get, engine.scan = noted_get, noted_scan
+    engine.on_stall = lambda table: (stalls.append(table), on_stall(table))
     return storage_keys
 
 

@@ -14,7 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 from dynamo.errors import CommitFailed, Overloaded
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, PutRow, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, KeyRange, PutRow, Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from tests.unit.storage.engines import NO_LOG, SHORT_LOG, LmdbMedium, MemoryMedium, committed
 
@@ -59,7 +59,7 @@ async def test_every_prefetch_ends_however_many_there_are_and_whatever_they_name
 async def test_the_prefetch_of_any_range_ends(engine, start, stop):
     await committed(engine, PutRow(OBJECTS, b"k", b"1"))
     end = asyncio.Event()
-    engine.prefetch_range(OBJECTS, start, stop, 10, 100, end.set)
+    engine.prefetch_ranges([KeyRange(OBJECTS, start, stop, 10, 100)], end.set)
     await asyncio.wait_for(end.wait(), 30)
 
 

@@ -15,7 +15,7 @@ from dynamo.storage import large_objects
 from dynamo.storage.disk import lmdb_read_ahead
 from dynamo.storage.disk.lmdb_read_ahead import extent_of
 from dynamo.storage.disk.lmdb_store import LmdbStore
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import KeyRange, PutRow, Table
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
@@ -142,7 +142,7 @@ def test_the_values_of_a_range_are_fetched_in_one_read(tmp_path, monkeypatch):
     rows = [(b"%02d" % number, random.Random(number).randbytes(10_000)) for number in range(20)]
     with closing(LmdbStore(tmp_path, sync=False, map_bytes_max=2**26)) as store:
         store.write({Table.OBJECTS: rows})
-        store.touch_range(Table.OBJECTS, b"05", None, 100, 95_000)
+        store.touch_ranges([KeyRange(Table.OBJECTS, b"05", None, 100, 95_000)])
     [extent] = reads
     fetched = (tmp_path / "data.mdb").read_bytes()[extent.start : extent.stop]
     assert [row for row in rows if row[1] in fetched] == rows[5:15]

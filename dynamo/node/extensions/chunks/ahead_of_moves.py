@@ -30,7 +30,7 @@ from dynamo.node.sync.copy_budget import PARTITIONS_AT_ONCE
 from dynamo.rpc.messages.chunks import Pace
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.rows import row_prefix, storage_key_in
-from dynamo.storage.engine import Table
+from dynamo.storage.engine import KeyRange, Table
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_key, partition_prefix
 
@@ -100,6 +100,11 @@ class ChunkPrecopier(Part):
 
     def _partitions_with_chunks(self) -> Iterator[int]:
         start: bytes | None = b"" if self._objects.chunks.exist else None
+        if start is not None and self._engine.steps.may_restart:
+            starts = map(partition_prefix, range(self._view.ring.partitions))
+            self._engine.steps.require_ranges(
+                *[KeyRange(Table.CHUNKS, one, None, 1, values=False) for one in starts]
+            )
         try:
             while start is not None and (rows := self._engine.keys(Table.CHUNKS, start, None, 1)):
                 prefix = rows[0][:PARTITION_BYTES]
@@ -125,7 +130,7 @@ class ChunkPrecopier(Part):
             self._changed.clear()
             await self._changed.wait()
             return
-        for partition in self._partitions_with_chunks():
+        for partition in await self._engine.steps.run(lambda: [*self._partitions_with_chunks()]):
             targets = placement.targets.get(partition, ())
             if partition not in self._rounds and self._is_due(partition, targets):
                 rounds = self._rounds[partition] = _PrecopyProgress(targets)
@@ -141,7 +146,9 @@ class ChunkPrecopier(Part):
     async def _round(self, partition: int, rounds: _PrecopyProgress) -> None:
         began_s = self._clock_s()
         try:
-            for storage_key in self._keys_with_chunks(partition):
+            start: bytes | None = partition_prefix(partition)
+            while storage_key := await self._engine.steps.run(self._next_key, partition, start):
+                start = after_prefix(row_prefix(storage_key))
                 if not self._is_due(partition, rounds.targets):
                     return
                 await self._send(partition, storage_key, rounds)
@@ -158,34 +165,31 @@ class ChunkPrecopier(Part):
             next_s = max(SHORT_ROUND_S, STEADY_ROUND_TIME_RATIO * took_s)
             rounds.caught_up_until_s = self._clock_s() + ROUND_PAUSE_S + next_s
 
-    def _keys_with_chunks(self, partition: int) -> Iterator[bytes]:
-        """Yield the storage keys in a partition that have chunks, with one seek per key."""
-        start: bytes | None = partition_prefix(partition)
+    def _next_key(self, partition: int, start: bytes | None) -> bytes | None:
+        """The storage key of a partition's first object with chunks from the row `start` on."""
         stop = after_prefix(partition_prefix(partition))
         while start and (rows := self._engine.scan(Table.CHUNKS, start, stop, 1)):
             if rows[0][0] < start:  # a damaged row key, which could make the scan loop forever
-                return
-            if (storage_key := storage_key_in(*rows[0])) is None:
-                start = next_storage_key(rows[0][0])
-            else:
-                yield storage_key
-                start = after_prefix(row_prefix(storage_key))
+                break
+            if (storage_key := storage_key_in(*rows[0])) is not None:
+                return storage_key
+            start = next_storage_key(rows[0][0])
+        return None
 
     async def _send(self, partition: int, storage_key: bytes, rounds: _PrecopyProgress) -> None:
         """Send a key's chunks to its new replicas, unless they all fit into one message."""
-        if (key := self._objects.key_of(storage_key)) is None:
+        run_step = self._engine.steps.run
+        if (key := await run_step(self._objects.key_of, storage_key)) is None:
             return
         n = len(self._view.primaries(key))
         old = self._view.placement.replicas[partition][:n]
         # Only the first round is rate-limited. Later rounds must keep up with clients' writes.
         pace = Pace.MOVE if rounds.last_s == math.inf else Pace.NONE
         for node in rounds.targets[:n]:
-            state = None if node in old else self._objects.get(key)
-            if (
-                state
-                and (roots := roots_of(state))
-                and self._exceeds_one_message(storage_key, state)
-            ):
+            state = None if node in old else await run_step(self._objects.get, key)
+            if not (state and (roots := roots_of(state))):
+                continue
+            if await run_step(self._exceeds_one_message, storage_key, state):
                 await self._copier.supply(node, key, roots, pace=pace)
 
     def _exceeds_one_message(self, storage_key: bytes, state: bytes) -> bool:

@@ -18,7 +18,6 @@ from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, OfferChunks, ReadChunks
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.key_chunks import KeyChunks, Roots
-from dynamo.storage.engine import Table
 
 PAGE_BYTES_MAX: Final = 256 * 2**10
 
@@ -68,44 +67,41 @@ class ChunkAnswers(Part):
                 return
             if pin.is_complete:
                 chunks.last_copy = pin
+            self._store.engine.steps.answer(wanted, asked.respond)
+
+        def wanted() -> ChunksWanted:
             # Ask for no more chunks until those received are on disk; new ones would evict them
             # from the cache.
             most = 0 if pin.walk.waiting else key_chunks.SLICE_CHUNKS
             ids = [*islice(reversed(pin.walk.lacking), most)][::-1]
             has_nothing = len(chunks.pins) == 1 and not chunks.newest_roots()
-            asked.respond(ChunksWanted(pin.is_complete, ids, has_nothing))
+            return ChunksWanted(pin.is_complete, ids, has_nothing)
 
         chunks.fill(request.roots, stored)
 
     def _read(self, request: ReadChunks, asked: IncomingCall) -> None:
         chunks = self._chunks_of(request.key, [*request.roots, *request.ids])
         keep(chunks, request.roots, request.pin_s)
-        respond = partial(self._respond, chunks, request, asked)
-        if self._store.engine.is_cold:
-            rows = [chunks.prefix + one for one in reversed(request.ids)]
-            self._store.engine.prefetch(Table.CHUNKS, rows, PAGE_BYTES_MAX, respond)
-        else:
-            respond()
+        self._store.engine.steps.answer(partial(self._page, chunks, request), asked.respond)
 
-    def _respond(self, chunks: KeyChunks, request: ReadChunks, asked: IncomingCall) -> None:
+    def _page(self, chunks: KeyChunks, request: ReadChunks) -> ChunksHeld:
         waiting, free_bytes = request.ids[:], min(request.bytes_max, PAGE_BYTES_MAX)
         found: dict[bytes, bytes] = {}
-        try:
-            while waiting and len(found) < key_chunks.SLICE_CHUNKS:
-                if (chunk_id := waiting.pop()) in found:
-                    continue
-                if data := self._store.cache.get(chunk_id) or chunks.stored(chunk_id):
-                    if (free_bytes := free_bytes - len(data)) < 0 and found:
-                        break
-                    found[chunk_id] = data
-                    waiting += children_of(data) if request.is_deep else ()
-                elif request.roots == chunks.newest_roots():
-                    chunks.sweep_later()
-        except DynamoError as error:
-            asked.respond(error)
-        else:
-            page = [*found.values()]
-            asked.respond(ChunksHeld(page, charge_ms(self._ctx, request.pace, state_units(page))))
+        chunks.require(waiting[-key_chunks.SLICE_CHUNKS :])
+        while waiting and len(found) < key_chunks.SLICE_CHUNKS:
+            if (chunk_id := waiting.pop()) in found:
+                continue
+            if data := self._store.cache.get(chunk_id) or chunks.stored(chunk_id):
+                if (free_bytes := free_bytes - len(data)) < 0 and found:
+                    break
+                found[chunk_id] = data
+                if request.is_deep:
+                    chunks.require(children := children_of(data))
+                    waiting += children
+            elif request.roots == chunks.newest_roots():
+                chunks.sweep_later()
+        page = [*found.values()]
+        return ChunksHeld(page, charge_ms(self._ctx, request.pace, state_units(page)))
 
 
 def keep(chunks: KeyChunks, roots: Roots, pin_s: int) -> None:

@@ -146,7 +146,7 @@ class ChunkedPuts:
         """Once a slow copy of chunks has ended, send the node the key's current state."""
         has_chunks = await self._copier.finished(node, key)
         self._deferred_heads.remove((node, key))
-        if has_chunks and (state := self._objects.get(key)):
+        if has_chunks and (state := await self._objects.steps.run(self._objects.get, key)):
             self.send(node, ReplicaPut(key, state, ""), timeout_s, _ignore)
 
 

@@ -247,7 +247,7 @@ class ChunkCopier(Part):
 
     async def fetch_one(self, key: bytes, roots: Roots, chunk_id: ChunkId) -> None:
         """Fetch one chunk into the cache unless this node has it. Raises `ChunksMissing`."""
-        if self.store.of(key).find(chunk_id) is None:
+        if await self.store.engine.steps.run(self.store.of(key).find, chunk_id) is None:
             await self._read_ahead(key, roots, [chunk_id], self.sources(key), 0)
         else:
             await asyncio.sleep(0)
@@ -255,17 +255,20 @@ class ChunkCopier(Part):
     async def read(self, key: bytes, roots: Roots, work: Callable[[], _T], until_s: float) -> _T:
         """Call `work` until it succeeds, and fetch the missing chunks after each failure.
 
+        `work` is a step, and must be able to continue after a chunk that it could not load.
+
         The tries stay pinned for some seconds, so that further calls find them.
 
         Raises:
             ChunksMissing: no source has one, or the time is up.
         """
-        keep(self.store.of(key), roots, PIN_S_MIN)
+        run_step = self.store.engine.steps.run
+        await run_step(keep, self.store.of(key), roots, PIN_S_MIN)
         sources, misses = self.sources(key), 0
         held = deque[tuple[ChunkId, bytes]](maxlen=READ_CHUNKS_IN_MEMORY_MAX)
         while True:
             try:
-                return work()
+                return await run_step(work)
             except ChunksMissing as missing:
                 if not (ids := missing.ids) or self._clock_s() >= until_s:
                     raise

@@ -99,7 +99,8 @@ class CollectionHints(Part):
             if isinstance(reply, CopyHeld) and reply.data != MISSING
         }
         state, held = reduce(Siblings.merge, copies.values(), EMPTY), copies.get(node, EMPTY)
-        hint = decode_siblings(self._hints.get(target, key) or b"")
+        kept = await self._hints.steps.run(self._hints.get, target, key)
+        hint = decode_siblings(kept or b"")
         if held.clock().covers(hint.clock()):
             return held, held
         joined = state.merge(hint)

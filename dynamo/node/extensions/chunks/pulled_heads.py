@@ -7,17 +7,17 @@ read again, and only what has changed meanwhile is fetched (`node/tombstones/col
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, Corrupted, DynamoError
-from dynamo.node.calls import Send, call, checked, committed
+from dynamo.node.calls import Send, call, checked, committed_step
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.rpc.messages.chunks import Pace
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
+from dynamo.storage.engine import OnCommit
 from dynamo.storage.objects import ObjectStore
 
 KEYS_AT_ONCE: Final = 8
@@ -56,15 +56,23 @@ class PulledHeads:
                     if not isinstance(error, ChunksMissing):
                         return
 
-        if self._is_fresh(arrived_s):
-            plain = [one for one in states if not roots_of(one[1])]
+        if await self._merge([one for one in states if not roots_of(one[1])], arrived_s):
             states = [one for one in states if roots_of(one[1])]
-            await committed(partial(self._objects.merge_batch, plain))
         await asyncio.gather(*map(work, [iter(states)] * KEYS_AT_ONCE))
         checked(errors[0] if errors else None)
 
     def _is_fresh(self, arrived_s: float) -> bool:
         return asyncio.get_running_loop().time() <= arrived_s + self._timeout_s
+
+    async def _merge(self, states: list[tuple[bytes, bytes]], arrived_s: float) -> bool:
+        """Merge states durably if they are still fresh. Returns whether they were."""
+
+        def merge(on_done: OnCommit) -> bool:
+            is_fresh = self._is_fresh(arrived_s)
+            self._objects.merge_batch(states if is_fresh else (), on_done)
+            return is_fresh
+
+        return await committed_step(self._objects.steps, merge)
 
     async def _merge_one(
         self, peer: NodeId, key: bytes, state: bytes, read_s: float, pace: Pace
@@ -74,9 +82,9 @@ class PulledHeads:
                 read_s = asyncio.get_running_loop().time()
                 if (state := await self._read(peer, key)) == MISSING:
                     return
-            if self._is_fresh(read_s):
-                with suppress(ChunksMissing):
-                    return await committed(partial(self._objects.merge, key, state))
+            with suppress(ChunksMissing):
+                if await self._merge([(key, state)], read_s):
+                    return
             await self._copier.supply(self._me, key, roots_of(state), first=[peer], pace=pace)
         raise ChunksMissing(f"a large collection changes faster than it is copied from {peer}")
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.chunk import id_of
+from dynamo.core.chunks.chunk import ChunkId, id_of
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.ids import decode_key
 from dynamo.core.metrics import Count, Gauge, Metric
@@ -27,7 +27,7 @@ from dynamo.rpc.messages.chunks import ChunksHeld, ReadChunks
 from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet
 from dynamo.storage.chunks.key_chunks import ChunkBatch, KeyChunks, Pin
 from dynamo.storage.chunks.sweep import MissingChunk, missing_roots, sweep_rows
-from dynamo.storage.engine import Table
+from dynamo.storage.engine import KeyRange, Table
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_key
 
 log = logging.getLogger(__name__)
@@ -53,6 +53,7 @@ class ChunkUpkeep(Part):
     def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send) -> None:
         self._view = view
         self._objects = stores.objects
+        self._run_step = stores.engine.steps.run
         self._refill = stores.refill
         self._store = stores.objects.chunks
         self._ask = partial(call_all, send, timeout_s=ctx.config.replica_timeout_s)
@@ -98,16 +99,21 @@ class ChunkUpkeep(Part):
             self._checks_at_s = now_s + CHECK_S
             for chunks in [*store.busy.values()]:
                 for roots, pin in [*chunks.pins.items()]:
-                    if pin.until_s <= now_s and not self._pin_awaits_root_record(chunks, pin):
-                        chunks.unpin(roots)
+                    if pin.until_s <= now_s:
+                        await self._run_step(self._expire_pin, chunks, roots)
         slices: list[asyncio.Event] = []
         while store.with_garbage and len(slices) < SLICES_AT_ONCE:
             chunks = store.with_garbage.pop(next(iter(store.with_garbage)))
             slices.append(ended := asyncio.Event())
-            chunks.free(partial(_set, ended))
+            await self._run_step(chunks.free, partial(_set, ended))
             await asyncio.sleep(0)
         for ended in slices:
             await ended.wait()
+
+    def _expire_pin(self, chunks: KeyChunks, roots: tuple[ChunkId, ...]) -> None:
+        pin = chunks.pins.get(roots)
+        if pin and pin.until_s <= self._clock_s() and not self._pin_awaits_root_record(chunks, pin):
+            chunks.unpin(roots)
 
     def _pin_awaits_root_record(self, chunks: KeyChunks, pin: Pin) -> bool:
         """Whether a pin protects chunks that were copied here ahead of their key's root record.
@@ -147,11 +153,12 @@ class ChunkUpkeep(Part):
     async def _sweep_page(self, prefix: bytes) -> None:
         engine, fetched = self._store.engine, asyncio.Event()
         page = Table.CHUNKS, self._cursors[prefix], after_prefix(prefix), SWEPT_ROWS, SWEPT_BYTES
-        engine.prefetch_range(*page, fetched.set)
+        engine.prefetch_ranges([KeyRange(*page)], fetched.set)
         await woken(fetched, RETRY_S)
-        rows = engine.scan(*page)
-        freed, missing = sweep_rows(self._store, rows)
-        self._note(missing)
+        rows, freed, missing = await self._run_step(
+            lambda: (rows := engine.scan(*page), *sweep_rows(self._store, rows))
+        )
+        await self._run_step(self._note, missing)
         # A damaged row key may be out of order, and must not lead backwards.
         if rows and rows[-1][0] >= self._cursors[prefix]:
             self._cursors[prefix] = next_storage_key(rows[-1][0])
@@ -178,9 +185,9 @@ class ChunkUpkeep(Part):
         for one in [*self._missing]:
             await self._pacer.admit()
             try:
-                if one.is_needed:
+                if await self._is_needed(one):
                     await self._replace(one)
-                if not one.is_needed:
+                if not await self._is_needed(one):
                     del self._missing[one]
                     one.chunks.sweep_later()
             except DynamoError as error:
@@ -189,9 +196,12 @@ class ChunkUpkeep(Part):
             self._has_missing.set()
             await asyncio.sleep(RETRY_S)
 
+    async def _is_needed(self, missing: MissingChunk) -> bool:
+        return await self._run_step(lambda: missing.is_needed)
+
     async def _replace(self, missing: MissingChunk) -> None:
         chunks, me = missing.chunks, self._view.me
-        if (key := self._objects.key_of(chunks.storage_key)) is None:
+        if (key := await self._run_step(self._objects.key_of, chunks.storage_key)) is None:
             return
         others = [node for node in self._view.primaries(key) if node != me]
         request = ReadChunks(key, [], [missing.id], False, 0, 0)
@@ -201,13 +211,13 @@ class ChunkUpkeep(Part):
             await committed(partial(chunks.commit, ChunkBatch(None, {missing.id: found[0]})))
             self._repaired_count += 1
         elif len(answers) == len(replies):
-            own = self._objects.clock(key)
+            own = await self._run_step(self._objects.clock, key)
             clocks = await self._ask(dict.fromkeys(others, ReplicaGet(key, "", True)))
             # A replica with the same clock has the same damage, and is no replacement.
             is_elsewhere = any(
                 isinstance(one, CopyHeld) and one.data not in (b"", own) for one in clocks.values()
             )
-            if is_elsewhere and missing.is_needed:
+            if is_elsewhere and await self._is_needed(missing):
                 log.error("a damaged copy is given up", extra={"key": f"{decode_key(key)}"[:200]})
                 await committed(partial(self._objects.give_up, key))
 

@@ -9,6 +9,8 @@ On a nearly full disk the operation stores nothing: it keeps new and fetched chu
 """
 
 import asyncio
+import math
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,8 +27,12 @@ from dynamo.node.part import Part
 from dynamo.node.tasks import Tasks, woken
 from dynamo.storage.chunks.key_chunks import RECEIVED_MAX, SLICE_CHUNKS, KeyChunks
 from dynamo.storage.chunks.walks import TrieSet, TrieWalk
+from dynamo.storage.engine import KeyRange, Table
+from dynamo.storage.records import after_prefix
 
 _RETRY_S: Final = 0.005
+_FETCHED_S: Final = 0.2
+_FETCHED_BYTES_MAX: Final = 2**26
 _KEPT_FACTOR: Final = 10  # a result is kept for this multiple of the time that it took
 
 IN_MEMORY_CHUNK_BYTES_MAX: Final = 16 * 2**20
@@ -157,7 +163,7 @@ class KeyForests(Part):
             NotReady: the time is up; the work goes on.
             DynamoError: the work has failed.
         """
-        self.begin(key, unfinished)
+        await self._store.engine.steps.run(self.begin, key, unfinished)
         if (work := self._work.get(key)) is None:
             return
         is_own = work.forest is unfinished.forest
@@ -211,6 +217,7 @@ class KeyForests(Part):
         forest, began_s = unfinished.forest, self._loop.time()
         try:
             await (self._fetch_into_memory if work.is_in_memory else self._spill)(key, work, forest)
+            fetched_s = await self._fetch_chunks(key, -math.inf)
             for _ in unfinished.slices:
                 took_s = self._loop.time() - began_s
                 work.kept_s = min(max(work.kept_s, _KEPT_FACTOR * took_s), PIN_S_MAX)
@@ -218,6 +225,7 @@ class KeyForests(Part):
                 await self.next_slice()
                 if forest.made and not forest.is_editing:
                     await self._spill(key, work, forest)
+                fetched_s = await self._fetch_chunks(key, fetched_s)
             await self._spill(key, work, forest)
             self._keep(key, work)
         except DynamoError as error:
@@ -226,6 +234,19 @@ class KeyForests(Part):
             if work.timer is None:
                 del self._work[key]
             work.ended.set()
+
+    async def _fetch_chunks(self, key: bytes, fetched_s: float) -> float:
+        """Bring a key's chunks into the page cache, unless that was done just now. Returns when.
+
+        A slice cannot start again, so it is no step, and must find its chunks there.
+        """
+        engine, prefix = self._store.engine, self._store.of(key).prefix
+        if not engine.is_cold or self._loop.time() < fetched_s + _FETCHED_S:
+            return fetched_s
+        fetched, rows = asyncio.Event(), (Table.CHUNKS, prefix, after_prefix(prefix), sys.maxsize)
+        engine.prefetch_ranges([KeyRange(*rows, _FETCHED_BYTES_MAX)], fetched.set)
+        await woken(fetched, PIN_S_MIN / 2)
+        return self._loop.time()
 
     async def _spill(self, key: bytes, work: _LongWork, forest: Forest) -> None:
         """Store and pin on this node's disk the chunks that background work needs or has made."""

@@ -35,6 +35,7 @@ from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.rpc.messages.members import MembersSelected, SelectMembers
+from dynamo.storage.steps import PageMiss
 
 LARGE_BYTES: Final = 2**20
 LARGE_AT_ONCE_MAX: Final = 2
@@ -116,6 +117,7 @@ class MemberReads(Part):
         self._time = time
         self._send = send
         self._chunks = chunks
+        self._steps = chunks.store.engine.steps
         self._forests = forests
         self._large = asyncio.Semaphore(LARGE_AT_ONCE_MAX)
         self._turn_steps = 0
@@ -126,12 +128,10 @@ class MemberReads(Part):
     def answer_now(self, key_request: AnyKeyRequest) -> FallbackReason | None:
         """Answer the request's queries without waiting, or return why `answer` is needed."""
         if key_request.queries is not None and roots_in(key_request.state):
-            with suppress(DynamoError):  # `answer` raises the error again
-                key_request.query_results = self._at_once(
-                    key_request.encoded,
-                    key_request.state,
-                    key_request.queries,
-                    self._time.sure_ms,
+            key, state, queries = key_request.encoded, key_request.state, key_request.queries
+            with suppress(DynamoError, PageMiss):  # `answer` meets it again
+                key_request.query_results = self._steps.attempt(
+                    partial(self._at_once, key, state, queries, self._time.sure_ms)
                 )
             if key_request.query_results is None:
                 return FallbackReason.CHUNKS
@@ -143,7 +143,9 @@ class MemberReads(Part):
         if key_request.queries is None or not roots_in(key_request.state):
             return
         now_ms = time_for(values_of(key_request.state), self._time.sure_ms)
-        if ctx.me not in self._view.primaries(key_request.encoded) or self._is_stuck(key_request):
+        if ctx.me not in self._view.primaries(key_request.encoded) or await self._steps.run(
+            self._is_stuck, key_request
+        ):
             key_request.query_results = await self._query_primary(
                 key_request, key_request.queries, now_ms
             )
@@ -206,7 +208,7 @@ class MemberReads(Part):
                 if seen := await self._chunks.read(
                     key, roots, work.advance, key_request.deadline_s
                 ):
-                    self._forests.succeeded(key, work.forest)
+                    await self._steps.run(self._forests.succeeded, key, work.forest)
                     return seen
             except Unfinished as unfinished:
                 await self._forests.finish(key, unfinished, key_request.deadline_s)

@@ -14,12 +14,13 @@ from typing import Final
 from dynamo.core.codec import index_entries
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import Corrupted, DynamoError, NotReady
-from dynamo.node.calls import committed
+from dynamo.node.calls import committed, committed_step
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.coverage import FindRows
+from dynamo.storage.engine import OnCommit
 from dynamo.storage.level_lock import LevelLock
 
 log = logging.getLogger(__name__)
@@ -97,9 +98,9 @@ class IndexBuilder(Part):
             fetched = asyncio.Event()
             self._objects.prefetch_range(*page, fetched.set)
             await fetched.wait()
-            keys, states, start = self._objects.read_range(*page)
+            keys, states, start = await self._objects.steps.run(self._objects.read_range, *page)
             pairs = zip(keys, states, strict=True)
-            await self._index([(key, state) for key, state in pairs if index_entries(state)])
+            await self._index([key for key, state in pairs if index_entries(state)])
             if not start:
                 return
             await self._pacer.admit(rate_min=PAGES_PER_S_MIN)
@@ -112,28 +113,42 @@ class IndexBuilder(Part):
             StorageError: the disk failed.
             Overloaded: too many writes wait for the disk.
         """
-        terms = self._terms
+        terms, run = self._terms, self._objects.steps.run
         if (
             terms.is_complete
             and state
-            and not terms.is_right(self._objects.storage_key(key), key, state)
+            and not await run(terms.is_right, self._objects.storage_key(key), key, state)
+            and not await run(self._is_right, key)  # it may have changed meanwhile
         ):
             self._repaired_count += 1
-            await self._index([(key, state)])
+            await self._index([key])
 
-    async def _index(self, durable: Sequence[tuple[bytes, bytes]]) -> None:
-        """Store the index entries of durable states.
+    def _is_right(self, key: bytes) -> bool:
+        state = self._objects.get(key)
+        return not state or self._terms.is_right(self._objects.storage_key(key), key, state)
+
+    async def _index(self, keys: Sequence[bytes]) -> None:
+        """Store the index entries of the durable states of some keys.
 
         A key with a pending change gets its entries from that change, unless it fails.
         """
         objects = self._objects
-        changing = {key for key, state in durable if objects.newest(key) != state}
-        if some := [
-            (objects.storage_key(key), key, held) for key, held in durable if key not in changing
-        ]:
-            await committed(partial(self._terms.repair, some))
-        for key in sorted(changing):
+
+        def repair(on_done: OnCommit) -> set[bytes]:
+            objects.fetcher.require(keys)
+            durable = {key: state for key in keys if (state := objects.get(key))}
+            changing = {key for key in durable if objects.newest(key) != durable[key]}
+            self._terms.repair(
+                [
+                    (objects.storage_key(key), key, held)
+                    for key, held in durable.items()
+                    if key not in changing
+                ],
+                on_done,
+            )
+            return changing
+
+        for key in sorted(await committed_step(objects.steps, repair) if keys else ()):
             await committed(partial(objects.after_newest, key))
-            state = objects.get(key)
-            if state and not self._terms.is_right(objects.storage_key(key), key, state):
+            if not await objects.steps.run(self._is_right, key):
                 raise Corrupted("a write failed while its key was being indexed")

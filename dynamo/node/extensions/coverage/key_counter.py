@@ -158,14 +158,10 @@ class KeyCounter(Part):
         objects, whole = self._objects, partition_prefix(request.partition) + request.bucket
         bounds = max(request.start, whole), after_prefix(whole), PAGE_KEYS, PAGE_BYTES
 
-        def answer() -> None:
-            try:
-                page = self._count_page(request, *objects.read_range(*bounds))
-            except DynamoError as error:
-                asked.respond(error)
-            else:
-                asked.respond(page)
+        def count() -> KeysCounted:
+            return self._count_page(request, *objects.read_range(*bounds))
 
+        answer = partial(objects.steps.answer, count, asked.respond)
         if objects.fetcher.is_needed:
             objects.prefetch_range(*bounds, answer)
         else:

@@ -13,16 +13,13 @@ from dynamo.core.quorum import Conflicts
 from dynamo.errors import (
     BadRequest,
     Corrupted,
-    DeadlineExceeded,
-    DynamoError,
     NotReady,
     Overloaded,
-    PlacementPassed,
 )
 from dynamo.node.extensions.coverage.value_rows import NO_ROWS, RowsCache, ValueRows
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
 from dynamo.storage.candidates import Candidate, candidates
@@ -60,29 +57,14 @@ class QueryAnswers(Part):
         self._cache = RowsCache(time.sure_ms, lambda: asyncio.get_running_loop().time())
 
     def handlers(self) -> Handlers:
-        return {FindRows: self._find}
+        return {FindRows: answered_by(self._find)}
 
-    def _find(self, request: FindRows, asked: IncomingCall) -> None:
+    def _find(self, request: FindRows) -> RowsPage:
         self._check(request)
-        if not self._engine.is_cold:
-            asked.respond(self._page(request))
-            return
-        epoch, objects = self._view.ring.epoch, self._objects
-
-        def fetched(is_in_time: bool) -> None:
-            try:
-                if not is_in_time:
-                    raise DeadlineExceeded(definite=True)
-                if self._view.ring.epoch != epoch:
-                    raise PlacementPassed(f"epoch {epoch} has passed")
-                answer: RowsPage | DynamoError = self._page(request)
-            except DynamoError as error:
-                answer = error
-            asked.respond(answer)
-
-        first = islice(self._candidates(request), request.limit)
-        keys = [one.key for one in first if one.key and one.key not in objects.large]
-        objects.fetcher.fetch(keys, asked.deadline_s, fetched)
+        if self._engine.is_cold:
+            first = islice(self._candidates(request), request.limit + 1)
+            self._objects.fetcher.require([one.key for one in first if one.key])
+        return self._page(request)
 
     def _check(self, request: FindRows) -> None:
         partitions = request.partitions

@@ -18,13 +18,13 @@ from dynamo.core.cluster.facts import GENERATION, Fact
 from dynamo.core.ids import TAG_START, generation_tag
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import DynamoError
-from dynamo.node.calls import committed
+from dynamo.node.calls import committed, committed_step
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.storage.chunks.rows import storage_key_in
-from dynamo.storage.engine import Table
+from dynamo.storage.engine import OnCommit, Table
 from dynamo.storage.ranges import DroppedPage, Range, drop_page
 from dynamo.storage.records import after_prefix, partition_prefix
 
@@ -100,24 +100,32 @@ class GenerationSweeper(Part):
             if self._objects.has_lost and self._generations.flushed_below(bucket) >= below:
                 await committed(partial(self._objects.drop_lost, *bounds))
         is_whole = True
-        for bounds in compress(ranges, self._engine.may_hold(Table.OBJECTS, ranges)):
+        steps = self._engine.steps
+        for bounds in compress(
+            ranges, await steps.run(self._engine.may_hold, Table.OBJECTS, ranges)
+        ):
             rest: Range | None = Range(*bounds)
-            # Check before each page: the generation number drops when the bucket becomes shared.
-            while rest and self._generations.flushed_below(bucket) >= below:
-                _, kept, rest = await self._drop(rest)
+            while rest:
+                _, kept, rest = await self._drop(rest, bucket, below)
                 is_whole &= not kept
-        return is_whole and not any(
+        return is_whole and not await steps.run(self._has_chunks, ranges)
+
+    def _has_chunks(self, ranges: Sequence[tuple[bytes, bytes]]) -> bool:
+        return any(
             start <= (storage_key_in(*row) or b"") < stop  # a row key may hold a truncated key
             for start, stop in compress(ranges, self._engine.may_hold(Table.CHUNKS, ranges))
             for row in self._engine.scan(Table.CHUNKS, start, stop, 1)
         )
 
-    async def _drop(self, storage_keys: Range) -> DroppedPage:
-        pages: list[DroppedPage] = []
-        await committed(
-            lambda done: pages.append(drop_page(self._objects, self._trees, storage_keys, done))
-        )
-        [page] = pages
+    async def _drop(self, storage_keys: Range, bucket: bytes, below: int) -> DroppedPage:
+        def drop(on_done: OnCommit) -> DroppedPage:
+            # The generation number drops when the bucket becomes shared.
+            if self._generations.flushed_below(bucket) >= below:
+                return drop_page(self._objects, self._trees, storage_keys, on_done)
+            on_done(None)
+            return DroppedPage(0, 0, None)
+
+        page = await committed_step(self._engine.steps, drop)
         self._dropped += page.keys
         if page.keys and not self._objects.space.is_short:
             units, rate_min = page.keys / KEYS_PER_UNIT, KEYS_PER_S_MIN / KEYS_PER_UNIT

@@ -271,4 +271,5 @@ class RegionAnswers(Part):
     def _answer_digests(self, request: messages.RegionDigests) -> DigestsHeld:
         self._prefix(request.origin, request.keys, LISTED_MAX)
         index = self._stores.trees.index
+        self._stores.objects.fetcher.require_index(request.keys)
         return DigestsHeld([index.digest(key) or 0 for key in request.keys])

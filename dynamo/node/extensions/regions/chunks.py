@@ -71,7 +71,10 @@ class CollectionTransfer:
             request = replace(request, bytes_max=bytes_max, pin_s=PIN_S_MAX)
             return (await self._site.chunks.read_page(sources, request)).chunks
 
-        keep(self._stores.objects.chunks.of(key), roots, PIN_S_MAX)
+        objects = self._stores.objects
+        objects.steps.answer(
+            partial(keep, objects.chunks.of(key), roots, PIN_S_MAX), lambda _: None
+        )
         await self._site.chunks.copy(key, roots, read, partial(self._fill, is_paced))
         await self._admit()
         if await self._local.put(self._region, self._head, TrafficLane.LARGE, is_paced=is_paced):

@@ -142,7 +142,7 @@ class SpaceReclaimer(Part):
         """Evict the chosen keys while space is needed. Returns whether any space was freed."""
         is_freed = False
         while self._victim_queue and (self._is_needed() or self._has_many_hints):
-            batch = self._next_batch()
+            batch = await self._next_batch()
             is_stored = await self._evictor.replace(batch, evicts_small=self._evicts_small())
             # Keys that another replica has just evicted count as progress too: all replicas choose
             # the same keys, and one may always be a moment ahead.
@@ -153,7 +153,7 @@ class SpaceReclaimer(Part):
             await asyncio.sleep(0)
         return is_freed
 
-    def _next_batch(self) -> list[Victim]:
+    async def _next_batch(self) -> list[Victim]:
         """The next victims, about as many as are needed.
 
         Live keys are evicted only for disk space, and never because hints exceed their quota.
@@ -165,8 +165,11 @@ class SpaceReclaimer(Part):
             victim = self._victim_queue.popleft()
             if missing_bytes or victim.until_ms <= by_ms:
                 batch.append(victim)
-                size_bytes = victim.size_bytes or whole_bytes(
-                    self._stores.objects.get(victim.key) or b""
+                size_bytes = victim.size_bytes or await self._stores.engine.steps.run(
+                    self._size_bytes, victim.key
                 )
                 left_bytes -= max(size_bytes, SMALL_BYTES)
         return batch
+
+    def _size_bytes(self, key: bytes) -> int:
+        return whole_bytes(self._stores.objects.get(key) or b"")

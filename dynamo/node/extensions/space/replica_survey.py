@@ -136,12 +136,12 @@ class ReplicaSurvey:
         fetcher, theirs = self._stores.objects.fetcher, EMPTY
         if fetcher.would_wait(key):
             await fetcher.fetched([key], self._clock_s() + self._timeout_s)
-        merged = self._stores.known(key)
+        merged = await fetcher.steps.run(self._stores.known, key)
         for node, clock in answers.copies.items():
             if not merged.clock().covers(held_clock(clock.data)):
                 held = await call(self._send, node, ReplicaGet(key, "", False), self._timeout_s)
                 theirs = theirs.merge(decode_siblings(held.data))
-                merged = self._stores.known(key).merge(theirs)
+                merged = (await fetcher.steps.run(self._stores.known, key)).merge(theirs)
         if not all(merged.clock().covers(held_clock(hint)) for hint in answers.hints):
             raise NotReady("a hint of the key has not been delivered yet")
         return merged

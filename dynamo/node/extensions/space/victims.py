@@ -25,6 +25,7 @@ from dynamo.node.extensions.space.replica_survey import eviction_of, rule_out_ex
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
+from dynamo.storage.engine import Table
 from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
 
 SMALL_BYTES: Final = 192
@@ -77,6 +78,7 @@ class Victims:
     ) -> None:
         self._view = view
         self._stores = stores
+        self._steps = stores.engine.steps
         self._passed_ms = time.passed_ms
         self._rng = ctx.rng
 
@@ -119,11 +121,13 @@ class Victims:
                 policy = eviction_of(self._view, key)
                 if policy is Eviction.VOLATILE_TTL and at_ms < math.inf:
                     nearest.offer(at_ms, Victim(key, at_ms, size_bytes))
-                elif policy is Eviction.ALLKEYS_RANDOM and not self._has_copy(key):
+                elif policy is Eviction.ALLKEYS_RANDOM and not await self._steps.run(
+                    self._has_copy, key
+                ):
                     drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
         if not only_hints:
             async for key in self._random_eviction_keys():
-                size_bytes = self._stores.objects.large.size_bytes(key)
+                size_bytes = await self._steps.run(self._stores.objects.large.size_bytes, key)
                 drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
         evicted = sorted(nearest.lowest(CHOSEN_ONE_IN) + drawn.lowest(CHOSEN_ONE_IN))
         return self._own_first(expired.lowest(1)) + self._own_first(evicted)
@@ -134,13 +138,18 @@ class Victims:
         Raises:
             Overloaded, StorageError: the queued writes cannot be awaited, or the disk failed.
         """
+        await committed(self._stores.trees.barrier)
+        for victim in victims:
+            if await self._steps.run(self._is_gone, victim.key):
+                return True
+        return False
+
+    def _is_gone(self, key: bytes) -> bool:
         stores = self._stores
-        await committed(stores.trees.barrier)
-        return any(
-            stores.deleted.has(storage_key := stores.objects.storage_key(victim.key))
+        return (
+            stores.deleted.has(storage_key := stores.objects.storage_key(key))
             and not stores.deleted.expiring.has(storage_key)
-            and not stores.hints.has_hint(victim.key)
-            for victim in victims
+            and not stores.hints.has_hint(key)
         )
 
     def _own_first(self, ranked: list[tuple[float, Victim]]) -> list[Victim]:
@@ -162,16 +171,19 @@ class Victims:
     async def _listed(self, *, only_hints: bool) -> AsyncIterator[tuple[bytes, float, int]]:
         """Key, expiry and size of hints with values, and of copies that expire."""
         hints, expiring = self._stores.hints, self._stores.deleted.expiring
-        for row in hints.oldest():
-            state = hints.get(row.target, row.key) if row.size_bytes > SMALL_BYTES else None
+        run, rows = self._steps.run, hints.oldest()
+        while row := await run(next, rows, None):
+            state = (
+                await run(hints.get, row.target, row.key) if row.size_bytes > SMALL_BYTES else None
+            )
             if state is not None and (at_ms := death_ms(state)) != 0:
                 yield row.key, at_ms or math.inf, len(state)
             if state is not None or not row.sequence % _PAGE:
                 await asyncio.sleep(0)
-        for partition in () if only_hints else expiring.partitions():
+        for partition in () if only_hints else await self._steps.take(expiring.partitions()):
             after, more = b"", True
             while more:
-                entries, after = expiring.page(partition, after, _PAGE)
+                entries, after = await run(expiring.page, partition, after, _PAGE)
                 more = after != b""
                 for entry in entries:
                     yield entry
@@ -179,24 +191,34 @@ class Victims:
 
     async def _random_eviction_keys(self) -> AsyncIterator[bytes]:
         """The keys of buckets with `ALLKEYS_RANDOM` that are not deleted."""
-        registry, objects = self._view.properties, self._stores.objects
+        registry = self._view.properties
         in_use = (*registry.in_use().values(), registry.of((REDIS_TYPE, b"")))
         if not any(one and one.eviction is Eviction.ALLKEYS_RANDOM for one in in_use):
             return
         for partition in range(self._view.ring.partitions):
             after = b""
-            while storage_keys := objects.storage_keys(partition, after, _PAGE):
-                for storage_key in storage_keys:
-                    after = storage_key
-                    if (key := self._key_at(storage_key)) is None:
-                        continue
-                    if eviction_of(self._view, key) is not Eviction.ALLKEYS_RANDOM:
-                        bucket = partition_prefix(partition) + prefixes_of(key)[0]
-                        if len(bucket) < CUT_BYTES:
-                            after = after_prefix(bucket) or storage_key
-                    elif not self._stores.deleted.has(storage_key):
-                        yield key
+            while page := await self._steps.run(self._eviction_page, partition, after):
+                keys, after = page
+                for key in keys:
+                    yield key
                 await asyncio.sleep(0)
+
+    def _eviction_page(self, partition: int, after: bytes) -> tuple[list[bytes], bytes] | None:
+        """Those keys among the next of a partition, and the page's end; None after the last."""
+        storage_keys = self._stores.objects.storage_keys(partition, after, _PAGE)
+        self._steps.require(Table.TOMBSTONES, storage_keys)
+        keys = []
+        for storage_key in storage_keys:
+            after = storage_key
+            if (key := self._key_at(storage_key)) is None:
+                continue
+            if eviction_of(self._view, key) is not Eviction.ALLKEYS_RANDOM:
+                bucket = partition_prefix(partition) + prefixes_of(key)[0]
+                if len(bucket) < CUT_BYTES:
+                    after = after_prefix(bucket) or storage_key
+            elif not self._stores.deleted.has(storage_key):
+                keys.append(key)
+        return (keys, after) if storage_keys else None
 
     def _key_at(self, storage_key: bytes) -> bytes | None:
         """The encoded key at a storage key; None if the record is gone or damaged."""

@@ -34,6 +34,7 @@ from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.phases import Writing
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.space import SpaceForKey
+from dynamo.storage.steps import PageMiss
 
 _REPLACED_IN_PLACE_BYTES_MAX: Final = 2**16
 """If an update makes more bytes of new chunks than this, it needs space for old and new chunks.
@@ -80,7 +81,7 @@ class UpdateWriter:
                 attempt.check_space = partial(self._check_space, request, spaces)
             await self._writer.wait_for_disk(request)
             try:
-                self._writer.store_and_send(request, is_detached=is_detached)
+                await self._copier.store.engine.steps.run(self._apply, request, is_detached)
                 break
             except (ChunksMissing, Unfinished) as obstacle:
                 attempt.updated = attempt.minted_by = None
@@ -90,6 +91,13 @@ class UpdateWriter:
             finally:
                 attempt.check_space = None  # breaks a reference cycle
         await self._wait_for_quorum(request)
+
+    def _apply(self, request: AnyUpdateRequest, is_detached: bool) -> None:
+        try:
+            self._writer.store_and_send(request, is_detached=is_detached)
+        except PageMiss:
+            request.attempt.updated = request.attempt.minted_by = None
+            raise
 
     def replicas_lacking_chunks(self, request: AnyUpdateRequest, route: Route) -> list[NodeId]:
         """The new replicas that may lack the key's chunks; [] if the quorum can do without them."""

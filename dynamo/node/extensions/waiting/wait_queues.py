@@ -11,6 +11,7 @@ from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -195,8 +196,15 @@ class WaitQueues(Part):
         self._due_keys[key] = None
 
     def _check_due_keys(self) -> None:
+        self._objects.steps.start(
+            partial(self._check_keys, [*islice(self._due_keys, _KEYS_AT_ONCE)])
+        )
+
+    def _check_keys(self, keys: list[bytes]) -> None:
+        self._objects.fetcher.require([*filter(self._queues.__contains__, keys)])
+        self._objects.steps.may_restart = False
         numbers = defaultdict[NodeId, list[int]](list)
-        for key in [*islice(self._due_keys, _KEYS_AT_ONCE)]:
+        for key in keys:
             del self._due_keys[key]
             for turn in (
                 self._tickets_to_wake(key, self._queues[key]) if key in self._queues else ()

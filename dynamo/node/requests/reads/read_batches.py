@@ -226,7 +226,7 @@ class ReadBatches:
         `data` is None if the replica could not show its copy in a batch.
         """
         if data is None:
-            is_large = node != read.me or self._replica.fetcher.size_bytes(read.request.encoded)
+            is_large = node != read.me or self._replica.fetcher.is_large(read.request.encoded)
             return FallbackReason.LARGE if is_large else FallbackReason.DISK
         is_first = not read.answers
         read.answers[node] = data, at_s
@@ -250,6 +250,9 @@ class ReadBatches:
         this node's copy, and the write that follows repairs the peer. Returns whether it did.
         """
         if not read.request.attempt.read_condition or read.sources != (read.me,) or not read.state:
+            return False
+        fetcher = self._replica.fetcher
+        if fetcher.is_cold and fetcher.uncached([read.request.encoded], ()):
             return False
         try:
             newest = self._replica.newest_copy(read.request.encoded)
@@ -277,9 +280,8 @@ class ReadBatches:
             read.is_open, request.phase, request.reply_trace = False, HAS_READ, read.reply_trace
             request.primaries, request.holders = len(answers), len(answers) * read.is_unanimous
             requests.append(request)
-            if isinstance(request, WriteRequest):  # no read repair: the write goes to all primaries
-                request.attempt.is_local_copy_cached = read.me in answers
-            elif request.is_counted:
+            # A write needs no read repair: it goes to all primaries.
+            if not isinstance(request, WriteRequest) and request.is_counted:
                 key, clock, route = request.encoded, read.clock or b"", read.route
                 for node in dict(route.slots) if read.hedges else read.choice.spares:
                     if node not in answers and node not in route.preference.newcomers:

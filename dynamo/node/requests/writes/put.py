@@ -168,6 +168,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         if not isinstance(context, ShortContext):
             return context
         ctx = self._ctx
+        await self._writer.fetch_key(key, deadline_s)
         slots = self._view.route(key, quorum.n, sloppy=quorum.sloppy).slots
         timeout_s = min(ctx.config.replica_timeout_s, max(deadline_s - ctx.loop.time(), 0.0))
         return await self._contexts.expand(key, context, slots, timeout_s)

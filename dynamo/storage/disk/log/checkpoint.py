@@ -18,7 +18,7 @@ from typing import Final
 from dynamo.errors import NoRoom
 from dynamo.storage.disk.lmdb_store import CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log.memtable import Memtable, Row, merge_rows
-from dynamo.storage.engine import Table
+from dynamo.storage.engine import KeyRange, Table
 
 _STEP_KEYS_MAX: Final = 256
 _STEP_BYTES_MAX: Final = 2**19
@@ -105,11 +105,14 @@ def drain(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
         rows: Iterable[Row] = ()
         for memtable in reversed(memtables):
             rows = merge_rows(memtable.rows(table), rows)
-        for key, value in rows:
-            held = store.get(table, key)
-            if held != value:
-                is_smaller = len(value or b"") < len(held or b"")
-                (freeing if is_smaller else taking)[table].append((key, value))
+        for step in _split_into_steps(rows):
+            if store.is_cold:
+                store.pages.load_keys(table, [key for key, _ in step], _STEP_BYTES_MAX)
+            for key, value in step:
+                held = store.get(table, key)
+                if held != value:
+                    is_smaller = len(value or b"") < len(held or b"")
+                    (freeing if is_smaller else taking)[table].append((key, value))
     for table in Table:
         for step in _split_into_steps(freeing[table]):
             _write_in_halves(store, table, step)
@@ -139,6 +142,9 @@ def _steps_in(store: LmdbStore, table: Table, rows: Iterable[Row]) -> Iterator[l
 def _are_neighbours(store: LmdbStore, table: Table, rows: list[Row]) -> bool:
     """Whether the store has few keys between sorted rows, apart from those that they delete."""
     deleted = {key for key, value in rows if value is None}
+    if store.is_cold:
+        limit = len(deleted) + _KEYS_BETWEEN_MAX + 1
+        store.pages.load_ranges([KeyRange(table, rows[0][0], rows[-1][0], limit, values=False)])
     with store.rows(table, rows[0][0], rows[-1][0], values=False) as stored:
         others = (key for key, _ in stored if key not in deleted)
         return next(islice(others, _KEYS_BETWEEN_MAX, None), None) is None

@@ -13,7 +13,7 @@ from typing import TypeVar
 from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.memtable import Memtable, Row, merge_rows
-from dynamo.storage.engine import Batch, PutRow, Table
+from dynamo.storage.engine import Batch, KeyRange, PutRow, Table
 
 _T = TypeVar("_T")
 
@@ -53,6 +53,16 @@ class MemtableOverlay:
         for memtable in self.memtables:
             keys = [*filterfalse(memtable.values[table].__contains__, keys)]
         return keys
+
+    def stored_range(self, rows: KeyRange) -> KeyRange:
+        """The rows of LMDB that a scan reads: also those that memtables delete at its start."""
+        deleted = 0
+        for memtable in self.memtables:
+            for key, value in memtable.rows(rows.table, rows.start):
+                if value is not None or (rows.stop is not None and key >= rows.stop):
+                    break
+                deleted += 1
+        return rows._replace(limit=rows.limit + deleted) if deleted else rows
 
     def prepare_read(
         self, table: Table, key: bytes, convert: Callable[[bytes | memoryview], _T]
@@ -121,6 +131,12 @@ class MemtableOverlay:
                 changes |= memtable.values[table]
             self._counts[table] = self._store.count(table, changes)
         return self._counts[table]
+
+    def load_counted(self, batches: Sequence[Batch]) -> None:
+        """Read the pages that `make_visible` will look into. For the writer's thread."""
+        for table in [*self._counts]:
+            keys = [one.key for batch in batches for one in batch if one.table is table]
+            self._store.pages.load_keys(table, self.unchanged_keys(table, keys), 0)
 
     def make_visible(self, batches: Sequence[Batch]) -> None:
         """Let reads see batches that have become durable. Never raises."""

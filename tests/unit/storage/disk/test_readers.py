@@ -12,33 +12,48 @@ from dynamo.storage.disk import readers
 @pytest.fixture
 def system(monkeypatch):
     """The count of page faults, and what a probe of the disk finds."""
-    system = SimpleNamespace(faults=0, read_s=None)
+    system = SimpleNamespace(faults=0, pages_read=0, read_s=None)
     monkeypatch.setattr(readers, "_major_faults", lambda: system.faults)
     monkeypatch.setattr(readers, "_time_page_read", lambda _: system.read_s)
     monkeypatch.setattr(readers.ReaderThreads, "run", lambda _, read, on_done: on_done(read()))
     return system
 
 
-def test_many_page_faults_make_a_store_cold_for_a_second_and_few_do_not(system):
+def coldness(system, steps):
+    """Whether the store is cold after each step: page faults, pages read by threads, a pause."""
     told = []
 
     async def main(loop):
-        reading, seen = readers.ReaderThreads(None, told.append), []
-        for more, wait_s in ((1, 0.1), (100, 0.1), (0, 0.5), (0, 1)):
-            system.faults += more
+        reading, seen = readers.ReaderThreads(None, told.append, lambda: system.pages_read), []
+        for faults, pages_read, wait_s in steps:
+            system.faults += faults
+            system.pages_read += pages_read
             await asyncio.sleep(wait_s)
             seen.append(told[-1])
         reading.close()
         return seen
 
-    assert simulate(main, limit_s=10) == [False, True, True, False]
+    return simulate(main, limit_s=100)
+
+
+def test_many_page_faults_make_a_store_on_a_quick_disk_cold_for_a_second_and_few_do_not(system):
+    system.read_s = 0.0001
+    steps = [(1, 0, 0.5), (1, 0, 0.1), (300, 0, 0.1), (0, 0, 0.5), (0, 0, 1)]
+    assert coldness(system, steps) == [False, False, True, True, False]
+
+
+@pytest.mark.parametrize("read_s", [0.001, None])
+def test_a_store_on_a_slow_disk_is_cold_for_as_long_as_any_page_is_missing(system, read_s):
+    system.read_s = read_s
+    steps = [(0, 0, 1), (1, 0, 8), (0, 1, 8), (0, 1, 8), (0, 0, 4)]
+    assert coldness(system, steps) == [False, True, True, True, False]
 
 
 def test_a_quick_disk_is_waited_for_until_it_slows_down_or_is_read_far_more(system):
     told = []
 
     async def main(loop):
-        reading, seen = readers.ReaderThreads(None, told.append), []
+        reading, seen = readers.ReaderThreads(None, told.append, lambda: system.pages_read), []
         for system.read_s, per_s in ((0.0001, 600), (0.001, 600), (0.0001, 600), (0.0001, 6000)):
             for _ in range(200):
                 system.faults += per_s // 100
@@ -54,7 +69,7 @@ def test_probes_that_wait_for_a_core_do_not_make_a_quick_disk_slow(system):
     told = []
 
     async def main(loop):
-        reading = readers.ReaderThreads(None, told.append)
+        reading = readers.ReaderThreads(None, told.append, lambda: system.pages_read)
         for system.read_s in [0.0001, 0.01, 0.01, 0.01] * 30:
             system.faults += 30
             await asyncio.sleep(0.05)
@@ -68,7 +83,7 @@ def test_a_quiet_store_is_sampled_rarely_and_found_cold_within_half_a_second(sys
     told = []
 
     async def main(loop):
-        reading = readers.ReaderThreads(None, told.append)
+        reading = readers.ReaderThreads(None, told.append, lambda: system.pages_read)
         await asyncio.sleep(5.01)
         assert len(told) <= 11
         system.faults += 100

@@ -272,8 +272,8 @@ class RegionAntiEntropy:
         for span in (span for node in nodes if tree.digest(node) for span in tree.spans(node)):
             partition, after, more = partitions[span.tree], b"", True
             while more:
-                entries, more = trees.index.span(
-                    partition, span.first, span.last, after, LISTED_MAX
+                entries, more = await self._stores.objects.steps.run(
+                    trees.index.span, partition, span.first, span.last, after, LISTED_MAX
                 )
                 for after, key, digest in entries:  # noqa: B007
                     if key is None or digest is None:

@@ -1,0 +1,121 @@
+"""Tells which pages of an LMDB store are not in the page cache, and reads them side by side.
+
+LMDB reads a page when it touches it, so 256 keys on a disk of 1 ms take 256 ms. Here each key's
+path is followed to its first missing page (`lmdb_tree.py`), and the system is asked for all of
+those at once. That takes one round for each level of the tree that is not in memory, usually one.
+
+`mincore` answers for LMDB's own map. Pages are read from the file and not through the map, because
+a page fault in Python code would keep the interpreter's lock, and stop all threads.
+
+Nothing but the cache depends on this. After any error the pages count as cached, and the read that
+follows waits for them, or reports the error.
+"""
+
+import ctypes
+import mmap
+import os
+import sys
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final
+
+import lmdb
+
+from dynamo.storage.disk.lmdb_read_ahead import PAGE_NUMBER, address_of, read_side_by_side
+from dynamo.storage.disk.lmdb_tree import LAYOUT_ERRORS, Extent, TreeWalker
+from dynamo.storage.engine import KeyRange, Table
+
+_ERRORS: Final = (lmdb.Error, OSError, *LAYOUT_ERRORS)
+
+_ROUNDS_MAX: Final = 16
+"""Pages may be evicted as they arrive, and a damaged branch may name pages beyond the file."""
+
+_RESIDENT_BIT: Final = bytes(state & 1 for state in range(256))
+
+# It returns at once, so it keeps the interpreter's lock.
+_mincore = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p)(
+    ("mincore", ctypes.CDLL(None))
+)
+
+
+class PageLoader:
+    """The pages of one open store. Any thread may call it, and no method raises."""
+
+    def __init__(self, env: lmdb.Environment, file: int) -> None:
+        self._env = env
+        self._file = file
+        self._page_bytes: int = env.stat()["psize"]
+        self._pages_max: int = env.info()["map_size"] // self._page_bytes
+        self._map_address = _map_address(env) if self._page_bytes == mmap.PAGESIZE else None
+        self._pages_read = 0
+
+    def misses(self) -> int:
+        """About how many pages it has read from the disk."""
+        return self._pages_read
+
+    def uncached_keys(self, table: Table, keys: Iterable[bytes]) -> list[bytes]:
+        """The keys whose lookup would wait for the disk."""
+        with suppress(*_ERRORS), self._env.begin() as reading:
+            walker = self._walker(reading, table)
+            return [key for key in keys if walker.missing_for_key(key, sys.maxsize)]
+        return []
+
+    def has_range(self, rows: KeyRange) -> bool:
+        """Whether a scan would not wait for the disk."""
+        with suppress(*_ERRORS), self._env.begin() as reading:
+            return not any(self._walker(reading, rows.table).missing_in_range(rows))
+        return True
+
+    def load_keys(self, table: Table, keys: Sequence[bytes], value_bytes_max: int) -> None:
+        """Read the pages of some keys, with so much of each value at most. This blocks."""
+        with suppress(*_ERRORS), self._env.begin() as reading:
+            walker = self._walker(reading, table)
+            for _ in range(_ROUNDS_MAX):
+                found = {key: walker.missing_for_key(key, value_bytes_max) for key in keys}
+                if not (keys := [key for key in found if found[key]]):
+                    return
+                self._read({*filter(None, found.values())})
+
+    def load_ranges(self, ranges: Sequence[KeyRange]) -> None:
+        """Read the pages of some scans. This blocks."""
+        with suppress(*_ERRORS), self._env.begin() as reading:
+            walkers = {
+                table: self._walker(reading, table) for table in {one.table for one in ranges}
+            }
+            for _ in range(_ROUNDS_MAX):
+                found = {one: [*walkers[one.table].missing_in_range(one)] for one in ranges}
+                if not (ranges := [one for one in found if found[one]]):
+                    return
+                self._read({extent for extents in found.values() for extent in extents})
+
+    def _walker(self, reading: lmdb.Transaction, table: Table) -> TreeWalker:
+        row = bytes(reading.get(table.value.encode(), b""))
+        return TreeWalker(row, self._page_bytes, self._is_cached, self._read_page)
+
+    def _is_cached(self, extent: Extent) -> bool:
+        first, count = extent
+        if self._map_address is None or first + count > self._pages_max:
+            raise ValueError(f"page {first} is not in the map")
+        states = (ctypes.c_char * count)()
+        address = self._map_address + first * self._page_bytes
+        if _mincore(address, count * self._page_bytes, states):
+            raise OSError("the system does not tell which pages are in memory")
+        return 0 not in states.raw.translate(_RESIDENT_BIT)
+
+    def _read_page(self, number: int) -> bytes:
+        return os.pread(self._file, self._page_bytes, number * self._page_bytes)
+
+    def _read(self, extents: set[Extent]) -> None:
+        size = self._page_bytes
+        self._pages_read += len(extents)
+        parts = [range(first * size, (first + count) * size) for first, count in sorted(extents)]
+        read_side_by_side(self._file, parts)
+
+
+def _map_address(env: lmdb.Environment) -> int:
+    """Where LMDB has mapped its file. Each page begins with its number."""
+    with env.begin(buffers=True) as reading, reading.cursor() as cursor:
+        cursor.first()
+        page = address_of(cursor.key()) // mmap.PAGESIZE * mmap.PAGESIZE
+        number: int = PAGE_NUMBER.unpack(ctypes.string_at(page, PAGE_NUMBER.size))[0]
+    return page - number * mmap.PAGESIZE

@@ -1,0 +1,144 @@
+"""Keeps the event loop from waiting for a slow disk: a step that would wait starts again later.
+
+Stores read synchronously, and a page that is not in memory would stop the whole node. So code that
+reads runs as a *step*: a function that may be called again until it has committed or answered.
+
+1. While the store is cold, each read of a step first checks that its pages are in the page cache.
+2. If some are not, it raises `PageMiss`. A thread reads them all side by side.
+3. The step starts again, with all its checks, as if it had been called only now.
+
+For example, a peer asks for a page of keys. The handler's scan misses 40 leaves, and the loop
+serves others for a millisecond. The handler then runs from its start, and answers.
+
+Any read may fail with `StorageError`, so code is already prepared to be left at one. This is only
+an optimisation: outside a step a read returns the same, but may block the event loop. The swarm's
+judge finds such reads (`tests/simulation/support/stalls.py`).
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import filterfalse
+from typing import Final, ParamSpec, TypeVar
+
+from dynamo.errors import DynamoError
+from dynamo.storage.engine import Engine, KeyRange, Table
+
+RESTARTS_MAX: Final = 256
+"""After this many restarts a step waits for the disk. Its pages may be evicted as they arrive."""
+
+_BYTES_MAX: Final = 2**28
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+
+class PageMiss(BaseException):
+    """A read would have waited for the disk. It is no error, so no `except Exception` sees it.
+
+    Attributes:
+        prefetch: reads the missing pages, and calls its argument then.
+    """
+
+    def __init__(self, prefetch: Callable[[Callable[[], None]], None]) -> None:
+        self.prefetch = prefetch
+
+
+class _Restart:
+    """Calls a function once: when its pages are there, or at a deadline."""
+
+    def __init__(self, start: Callable[[], None], until_s: float | None) -> None:
+        self._start: Callable[[], None] | None = start
+        self._loop = asyncio.get_running_loop()
+        self._timer = None if until_s is None else self._loop.call_at(until_s, self.soon)
+
+    def soon(self) -> None:
+        start, self._start = self._start, None
+        if self._timer is not None:
+            self._timer.cancel()
+        if start is not None:
+            self._loop.call_soon(start)
+
+
+class StepRunner:
+    """Runs the steps that read from one engine.
+
+    Attributes:
+        may_restart: a step is running, and has neither committed nor answered.
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        self.may_restart = False
+        self._engine = engine
+
+    async def run(self, step: Callable[_P, _T], /, *args: _P.args, **named: _P.kwargs) -> _T:
+        """The result of a step. The caller continues in the same turn of the event loop."""
+        for _ in range(RESTARTS_MAX if self._engine.is_cold else 0):
+            try:
+                return self.attempt(partial(step, *args, **named))
+            except PageMiss as miss:
+                prefetch = miss.prefetch
+            fetched = asyncio.Event()
+            prefetch(fetched.set)
+            await fetched.wait()
+        return step(*args, **named)
+
+    async def take(self, items: Iterator[_T], count: int = sys.maxsize) -> list[_T]:
+        """The next items of an iterator that reads. No generator will do: a miss would end it."""
+        taken: list[_T] = []
+        while len(taken) < count and (item := await self.run(next, items, None)) is not None:
+            taken.append(item)
+        return taken
+
+    def answer(self, step: Callable[[], _T], respond: Callable[[_T | DynamoError], None]) -> None:
+        """Call `respond` once, perhaps at once, with the result of a step or with its error."""
+
+        def answering() -> None:
+            try:
+                answer: _T | DynamoError = step()
+            except DynamoError as error:
+                answer = error
+            self.may_restart = False
+            respond(answer)
+
+        self.start(answering)
+
+    def start(
+        self, step: Callable[[], None], until_s: float | None = None, restarts: int = RESTARTS_MAX
+    ) -> None:
+        """Run a step now, and again after each miss. It must handle its own errors.
+
+        At `until_s`, by the loop's clock, it runs again without its pages, and should give up.
+        """
+        if not (restarts and self._engine.is_cold):
+            step()
+            return
+        try:
+            self.attempt(step)
+        except PageMiss as miss:
+            self.may_restart = False  # an outer step would start this one twice
+            miss.prefetch(_Restart(partial(self.start, step, until_s, restarts - 1), until_s).soon)
+
+    def attempt(self, step: Callable[[], _T]) -> _T:
+        """Run a step once. Raises `PageMiss`."""
+        may_outer_restart, self.may_restart = self.may_restart, True
+        try:
+            return step()
+        finally:
+            self.may_restart &= may_outer_restart
+
+    def require(self, table: Table, keys: Sequence[bytes]) -> None:
+        """Raise `PageMiss` in a step if `get` would wait for any of these keys.
+
+        Each read does this itself. A step that reads many keys one by one can name them first, so
+        that they are fetched side by side, and it restarts only once.
+        """
+        if self.may_restart and (missing := self._engine.uncached_keys(table, keys)):
+            raise PageMiss(partial(self._engine.prefetch, table, missing, _BYTES_MAX))
+
+    def require_ranges(self, *ranges: KeyRange) -> None:
+        """As `require`, for scans."""
+        engine = self._engine
+        if self.may_restart and (missing := [*filterfalse(engine.is_range_cached, ranges)]):
+            raise PageMiss(partial(engine.prefetch_ranges, missing))

@@ -1,0 +1,19 @@
+"""Ways to wait for a slow disk on the event loop. They are planted as the bugs of `bugs.py` are."""
+
+from dynamo.storage.hints.hint_reader import HintReader
+from dynamo.storage.steps import StepRunner
+from tests.planted.replacing import replaced
+
+
+def delivers_hints_without_fetching_them():
+    """Handoff reads each hint when it sends it."""
+    return replaced(HintReader, "require", lambda _: lambda it, rows: None)
+
+
+def background_work_reads_on_the_loop():
+    """A task calls its step as any other function."""
+
+    async def call(_runner, step, *args):
+        return step(*args)
+
+    return replaced(StepRunner, "run", lambda _: call)

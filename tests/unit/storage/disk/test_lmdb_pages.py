@@ -1,0 +1,151 @@
+"""The missing pages of a real store are found through its branches, and read side by side."""
+
+import asyncio
+import mmap
+import random
+import threading
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+
+from dynamo.storage.disk import lmdb_pages
+from dynamo.storage.disk.lmdb_engine import LmdbEngine
+from dynamo.storage.disk.lmdb_pages import PageLoader
+from dynamo.storage.disk.lmdb_store import LmdbStore
+from dynamo.storage.disk.log.checkpoint import Checkpoint
+from dynamo.storage.disk.log.memtable import Memtable
+from dynamo.storage.disk.readers import ReaderThreads
+from dynamo.storage.engine import KeyRange, PutRow, Table
+
+OBJECTS = Table.OBJECTS
+PAGE_BYTES = mmap.PAGESIZE
+RNG = random.Random(1)
+ROWS = {RNG.randbytes(100): RNG.randbytes(300 if n % 50 else 5 * PAGE_BYTES) for n in range(5000)}
+KEYS = sorted(ROWS)
+LEVELS = 4
+"""The depth of the tree at most, and one for the values that have pages of their own."""
+
+
+def opened(path):
+    return closing(LmdbStore(path, sync=False, map_bytes_max=2**28))
+
+
+@pytest.fixture
+def path(tmp_path):
+    with opened(tmp_path) as store:
+        store.write({OBJECTS: ROWS.items()})
+    return tmp_path
+
+
+@pytest.fixture
+def cache(path, monkeypatch):
+    """A page cache that starts empty, and the thread of each round of reads."""
+    cache = SimpleNamespace(pages=set(), rounds=[])
+
+    def read(_file, extents):
+        cache.rounds.append(threading.current_thread())
+        cache.pages.update(at // PAGE_BYTES for extent in extents for at in extent[::PAGE_BYTES])
+
+    def content():
+        data = (path / "data.mdb").read_bytes()
+        return b"".join(data[at * PAGE_BYTES : (at + 1) * PAGE_BYTES] for at in sorted(cache.pages))
+
+    cache.content = content
+    monkeypatch.setattr(lmdb_pages, "read_side_by_side", read)
+    monkeypatch.setattr(
+        PageLoader, "_is_cached", lambda _, pages: cache.pages >= {*range(pages[0], sum(pages))}
+    )
+    return cache
+
+
+def test_keys_take_one_round_for_each_level_and_only_their_own_pages(path, cache):
+    some = [*ROWS][:60]
+    with opened(path) as store:
+        assert store.pages.uncached_keys(OBJECTS, some) == some
+        store.pages.load_keys(OBJECTS, [*some, b"", b"\xff" * 200], 2**20)
+        assert store.pages.uncached_keys(OBJECTS, some) == []
+        assert len(store.pages.uncached_keys(OBJECTS, KEYS)) > len(KEYS) / 2
+    content = cache.content()
+    assert all(key in content and ROWS[key] in content for key in some)
+    assert len(cache.rounds) <= LEVELS
+
+
+@pytest.mark.parametrize(
+    ("stop", "limit", "bytes_max", "count"),
+    [(None, 300, None, 300), (KEYS[1200], 5000, None, 200), (None, 5000, 0, 1)],
+)
+def test_a_range_is_read_as_far_as_its_scan_goes(path, cache, stop, limit, bytes_max, count):
+    rows = KeyRange(OBJECTS, KEYS[1000], stop, limit, bytes_max)
+    with opened(path) as store:
+        assert not store.pages.has_range(rows)
+        store.pages.load_ranges([rows])
+        assert store.pages.has_range(rows)
+    content = cache.content()
+    assert all(ROWS[key] in content for key in KEYS[1000 : 1000 + count])
+    assert not any(ROWS[key] in content for key in (KEYS[900], KEYS[1100 + count]))
+    assert len(cache.rounds) <= 2 * LEVELS
+
+
+def test_an_empty_table_has_no_missing_page(path, cache):
+    with opened(path) as store:
+        assert store.pages.uncached_keys(Table.HINTS, [b"k"]) == []
+        assert store.pages.has_range(KeyRange(Table.HINTS, b"", None, 10))
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_damaged_pages_raise_nothing(path, seed, monkeypatch):
+    rng, read_page = random.Random(seed), PageLoader._read_page
+
+    def damaged(loader, number):
+        page = bytearray(read_page(loader, number))
+        for _ in range(50):
+            page[rng.randrange(8, len(page))] = rng.randrange(256)
+        return bytes(page)
+
+    monkeypatch.setattr(PageLoader, "_read_page", damaged)
+    with opened(path) as store:
+        store.is_cold = True
+        assert store.touch(OBJECTS, KEYS[::100], 2**28) == len(KEYS[::100])
+        store.touch_ranges([KeyRange(OBJECTS, b"", None, 1000, 2**20)])
+
+
+def test_the_system_tells_the_pages_that_were_just_read_from_those_that_never_were(path):
+    pages = len((path / "data.mdb").read_bytes()) // PAGE_BYTES
+    with opened(path) as store:
+        assert store.pages._is_cached((pages - 1, 1))
+        assert not store.pages._is_cached((pages - 1, 2**14))
+
+
+def test_a_checkpoint_of_a_cold_store_reads_the_leaves_of_each_transaction_at_once(path, cache):
+    changed = KEYS[::25]
+    with opened(path) as store:
+        store.is_cold = True
+        memtable = Memtable([[PutRow(OBJECTS, key, b"new") for key in changed]])
+        assert Checkpoint(store, memtable, store.position).wait(1)
+    assert len(cache.pages) >= len(changed)
+    assert len(cache.rounds) <= 3 * LEVELS
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda engine: engine.get(OBJECTS, KEYS[0]),
+        lambda engine: engine.get_all(OBJECTS, KEYS[::100]),
+        lambda engine: engine.scan(OBJECTS, KEYS[7], None, 100),
+        lambda engine: engine.keys(OBJECTS, KEYS[7], None, 100),
+        lambda engine: engine.may_hold(OBJECTS, [(key, key + b"x") for key in KEYS[::100]]),
+    ],
+)
+async def test_a_step_of_a_cold_engine_has_its_pages_read_by_a_thread(
+    path, cache, read, monkeypatch
+):
+    monkeypatch.setattr(ReaderThreads, "_sample_misses", lambda *_: None)
+    engine = LmdbEngine(path)
+    warm = await engine.steps.run(read, engine)
+    assert not cache.rounds
+    engine._set_cold(True)
+    assert await asyncio.wait_for(engine.steps.run(read, engine), 60) == warm
+    await engine.close()
+    assert cache.rounds
+    assert threading.current_thread() not in cache.rounds

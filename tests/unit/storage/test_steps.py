@@ -1,0 +1,121 @@
+"""A step that would wait for the disk starts again, but never after it has had an effect."""
+
+import asyncio
+
+import pytest
+
+from chaos.simulation.loop import simulate
+from dynamo.errors import BadRequest
+from dynamo.storage import steps
+from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.memory_engine import Disk, MemoryEngine
+
+OBJECTS = Table.OBJECTS
+KEYS = [b"%02d" % number for number in range(50)]
+READ_S = 0.001
+
+
+def on_cold_store(scenario):
+    """Returns the scenario's result, how many reads it took in series, and how many stalls."""
+
+    async def main(loop):
+        disk, stalls = Disk(), []
+        disk.store([PutRow(OBJECTS, key, b"v") for key in KEYS])
+        engine = MemoryEngine(disk)
+        engine.is_cold, engine.read_s, engine.on_stall = True, lambda: READ_S, stalls.append
+        return await scenario(engine), round(loop.time() / READ_S), len(stalls)
+
+    return simulate(main, limit_s=10)
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda engine: engine.get_all(OBJECTS, KEYS),
+        lambda engine: engine.scan(OBJECTS, b"", None, 100),
+        lambda engine: engine.keys(OBJECTS, b"", None, 100),
+        lambda engine: engine.may_hold(OBJECTS, [(key, key + b"x") for key in KEYS]),
+    ],
+)
+def test_the_pages_of_a_read_arrive_side_by_side_and_only_in_a_step_off_the_loop(read):
+    async def in_step(engine):
+        return len(await engine.steps.run(read, engine))
+
+    async def outside(engine):
+        return len(read(engine))
+
+    assert on_cold_store(in_step) == (len(KEYS), 1, 0)
+    assert on_cold_store(outside)[2] > 0
+
+
+def test_a_step_that_has_committed_waits_instead_of_starting_again():
+    async def scenario(engine):
+        def step():
+            engine.commit([PutRow(Table.META, b"k", b"v")], lambda _: None)
+            return engine.get(OBJECTS, KEYS[0])
+
+        await engine.steps.run(step)
+        await engine.close()
+        return engine.commit_counts.batches
+
+    assert on_cold_store(scenario) == (1, 0, 1)
+
+
+def test_an_answer_or_its_error_is_given_once_and_what_follows_it_is_no_step():
+    async def scenario(engine):
+        answers = []
+
+        def refuse():
+            raise BadRequest(engine.get(OBJECTS, KEYS[0]).decode())
+
+        def respond(answer):
+            answers.append(type(answer))
+            engine.get(OBJECTS, KEYS[1])
+
+        engine.steps.answer(refuse, respond)
+        await asyncio.sleep(5 * READ_S)
+        return answers
+
+    assert on_cold_store(scenario) == ([BadRequest], 5, 1)
+
+
+def test_a_step_within_a_step_is_started_only_once():
+    async def scenario(engine):
+        found = []
+
+        def outer():
+            engine.steps.start(lambda: found.append(engine.get(OBJECTS, KEYS[0])))
+            engine.get(OBJECTS, KEYS[1])
+
+        engine.steps.start(outer)
+        await asyncio.sleep(5 * READ_S)
+        return found
+
+    assert on_cold_store(scenario)[0] == [b"v"]
+
+
+def test_a_step_runs_again_at_its_deadline_if_the_disk_hangs():
+    async def scenario(engine):
+        engine.read_s, clock_s, runs_s = lambda: 2.0, asyncio.get_running_loop().time, []
+
+        def step():
+            runs_s.append(clock_s())
+            if clock_s() < 1:
+                engine.get(OBJECTS, KEYS[0])
+
+        engine.steps.start(step, until_s=1)
+        await asyncio.sleep(3)
+        return runs_s
+
+    assert on_cold_store(scenario)[0] == [0, 1]
+
+
+def test_a_step_ends_although_its_pages_never_stay():
+    async def scenario(engine):
+        def step():
+            engine.cache.evict_all()
+            return engine.get(OBJECTS, KEYS[0])
+
+        return await engine.steps.run(step)
+
+    assert on_cold_store(scenario) == (b"v", steps.RESTARTS_MAX, 1)
