@@ -27,13 +27,14 @@ Usage: {name} COMMAND [ARGS]...
   These work without them; the first prints the CAP map as a table:
     {name} matrix --simulated --fault split
     {name} new
+    {name} search -- COMMAND
     {name} exec -- COMMAND
 """
 
 
 def run(arguments: Sequence[str], *, prog_name: str) -> None:
     """Run a command of the lab and exit, or say which packages it lacks."""
-    if list(arguments[:1]) in (["exec"], ["new"]):
+    if list(arguments[:1]) in (["exec"], ["new"], ["search"]):
         from chaos.commands import commands_without_extras
 
         commands_without_extras(arguments, prog_name=prog_name)

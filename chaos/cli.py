@@ -19,7 +19,7 @@ from chaos.checkers.history.judging import LEVELS, judge_history, verdict_for_le
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import write_file
-from chaos.commands import SEED_MAX, exec_, new
+from chaos.commands import SEED_MAX, exec_, new, search
 from chaos.errors import LabError, RecordingError, SettingError
 from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, SETS
 from chaos.experiments.catalogue.matrix import FAULTS, Matrix
@@ -80,6 +80,7 @@ def main() -> None:
 
 main.add_command(exec_)
 main.add_command(new)
+main.add_command(search)
 
 _out = click.option(
     "--out",

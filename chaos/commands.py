@@ -1,12 +1,14 @@
-"""The commands `dynamo chaos exec` and `new`, which work without the lab's optional packages."""
+"""The commands `dynamo chaos exec`, `search` and `new`, which need no optional packages."""
 
 import asyncio
 import random
 import shlex
 import shutil
+import signal
+import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -16,6 +18,13 @@ from chaos.errors import LabError, SettingError
 from chaos.experiments.file_format import TEMPLATE
 from chaos.faults.fault import Fault
 from chaos.testing.exec_command import CommandRun, draw_schedule
+from chaos.testing.runs.cases import parse_replay
+from chaos.testing.runs.forks import read_real_clock_s
+from chaos.testing.runs.ports import BASE_PORTS
+from chaos.testing.search import settings
+from chaos.testing.search.report import format_progress
+from chaos.testing.search.search import Coverage
+from chaos.testing.search_command import CommandTest, search_commands
 from dynamo.errors import DynamoError
 from dynamo.local.cluster_directory import NODES_DEFAULT
 
@@ -23,6 +32,10 @@ SEED_MAX: Final = 10**6
 
 # The same exit codes as `env` and `docker run` use, which the user's command is unlikely to return.
 _CANNOT_WORK, _CANNOT_START, _NOT_FOUND = 125, 126, 127
+
+_SEARCH_DEFAULTS: Final = settings.SearchSettings()
+_PROGRESS_INTERVAL_S: Final = 5.0
+"""How often a search says how far it is, where it cannot rewrite one line."""
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
@@ -76,9 +89,7 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
         raise click.BadParameter(f"{error}{hint}", param_hint="--fault") from None
     for reason in filter(None, (why_not_real(fault, tracks_syncs=False) for fault in faults)):
         raise click.BadParameter(reason, param_hint="--fault")
-    if shutil.which(command[0]) is None:
-        _say(f"there is no program {command[0]!r}; for a line of the shell, use sh -c '...'")
-        raise SystemExit(_NOT_FOUND)
+    _require_program(command[0])
     seed = random.randrange(SEED_MAX) if seed is None else seed
     options = ["--seed", str(seed), *(["--nodes", str(nodes)] if nodes != NODES_DEFAULT else [])]
     options += [word for fault in faults for word in ("--fault", str(fault))]
@@ -94,6 +105,154 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
         _say(f"cannot run {command[0]}: {error}")
         status = _CANNOT_START
     raise SystemExit(status)
+
+
+@commands_without_extras.command(context_settings={"allow_interspersed_args": False})
+@click.option(
+    "--setup", default="", metavar="CMD", help="A line for the shell, run before the work."
+)
+@click.option(
+    "--check",
+    default="",
+    metavar="CMD",
+    help="A line for the shell, run once the cluster has recovered. Its status is the verdict.",
+)
+@click.option(
+    "--fault",
+    "faults",
+    multiple=True,
+    type=click.Choice(settings.POSSIBLE_KINDS),
+    metavar="KIND",
+    help="Try only this kind of fault, such as split. May be repeated.",
+)
+@click.option("--kill-caller", is_flag=True, help="Also kill COMMAND at each request.")
+@click.option(
+    "--nodes",
+    type=click.IntRange(3, settings.NODES_MAX),
+    default=_SEARCH_DEFAULTS.nodes,
+    show_default=True,
+    help="Number of nodes.",
+)
+@click.option(
+    "--base-port",
+    type=click.IntRange(BASE_PORTS[0], BASE_PORTS[-1]),
+    help="Use the ports of `dynamo up --base-port`, instead of free ones.",
+)
+@click.option(
+    "--pairs",
+    type=click.IntRange(0),
+    default=_SEARCH_DEFAULTS.pairs,
+    show_default=True,
+    help="How many pairs of faults to try.",
+)
+@click.option(
+    "--seeds",
+    type=click.IntRange(0),
+    help=f"Try so many random cases, whatever the budget; else {settings.SEEDS_DEFAULT} within it.",
+)
+@click.option(
+    "--budget",
+    "budget_s",
+    type=click.IntRange(1, 10**6),
+    default=round(_SEARCH_DEFAULTS.budget_s),
+    show_default=True,
+    help="The seconds after which no further run begins.",
+)
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=click.IntRange(1, 10**6),
+    default=round(_SEARCH_DEFAULTS.timeout_s),
+    show_default=True,
+    help="The seconds after which a run fails.",
+)
+@click.option("--replay", metavar="RUN", help="Repeat only the run that a failure has printed.")
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+def search(
+    setup: str,
+    check: str,
+    replay: str | None,
+    command: tuple[str, ...],
+    **options: Any,  # noqa: ANN401
+) -> None:
+    """Try every fault at every request of COMMAND, on simulated nodes behind real ports.
+
+    Each run has a new cluster. DYNAMO_NODES and DYNAMO_REDIS_URLS give the commands its addresses,
+    and a request to DYNAMO_RECOVER_URL ends the faults early. Without --check, the exit status of
+    COMMAND is the verdict.
+
+    The exit status is 1 if a fault makes a run fail, and 125 if there is no verdict.
+    """
+    if options["kill_caller"] and not check:
+        raise click.UsageError(
+            "--kill-caller needs --check, since a killed COMMAND gives no verdict"
+        )
+    _require_program(command[0])
+    try:
+        chosen = settings.SearchSettings(
+            **{k: v for k, v in options.items() if v not in (None, ())}
+        )
+        if replay is not None:
+            parse_replay(replay, chosen.node_names)
+    except SettingError as error:
+        raise click.UsageError(str(error)) from None
+    given = {
+        "--setup": setup,
+        "--check": check,
+        "--nodes": chosen.nodes != _SEARCH_DEFAULTS.nodes and chosen.nodes,
+        "--base-port": chosen.base_port,
+        "--timeout": chosen.timeout_s != _SEARCH_DEFAULTS.timeout_s and chosen.timeout_s,
+    }
+    words = ["dynamo", "chaos", "search"]
+    words += [word for flag, value in given.items() if value for word in (flag, str(value))]
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda number, _: sys.exit(128 + number))
+    try:
+        with _ProgressLine() as progress:
+            verdict = search_commands(
+                CommandTest(work=command, setup=setup, check=check),
+                chosen,
+                replay=replay,
+                format_command=lambda run: shlex.join([*words, "--replay", run, "--", *command]),
+                show_progress=progress.show,
+            )
+    except LabError as error:
+        _say(f"there is no verdict: {error}")
+        raise SystemExit(_CANNOT_WORK) from None
+    except KeyboardInterrupt:
+        _say("interrupted: there is no verdict")
+        raise SystemExit(128 + signal.SIGINT) from None
+    click.echo(verdict.text)
+    if verdict.failed:
+        raise SystemExit(1 if verdict.failed.case.faults else _CANNOT_WORK)
+
+
+class _ProgressLine:
+    """Says how far a search is: in one line of a terminal, and else in a line now and then."""
+
+    def __init__(self) -> None:
+        self._is_terminal = sys.stderr.isatty()
+        self._next_s = 0.0
+
+    def __enter__(self) -> "_ProgressLine":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._is_terminal:
+            click.echo("\r\x1b[K", nl=False, err=True)
+
+    def show(self, coverage: Coverage) -> None:
+        if self._is_terminal:
+            click.echo(f"\r\x1b[K{format_progress(coverage)}", nl=False, err=True)
+        elif coverage.failed or read_real_clock_s() >= self._next_s:
+            self._next_s = read_real_clock_s() + _PROGRESS_INTERVAL_S
+            _say(format_progress(coverage))
+
+
+def _require_program(name: str) -> None:
+    if shutil.which(name) is None:
+        _say(f"there is no program {name!r}; for a line of the shell, use sh -c '...'")
+        raise SystemExit(_NOT_FOUND)
 
 
 def _say(line: str) -> None:

@@ -1,4 +1,4 @@
-"""When faults begin and end: the one form of schedule, for experiments, searches and `exec`."""
+"""When faults begin and end: the one form of schedule, for experiments and `exec`."""
 
 import enum
 from collections.abc import Sequence
@@ -8,9 +8,6 @@ from typing import Final
 from chaos.faults.fault import Fault
 
 STUTTER_PERIOD_S: Final = 1.3
-
-DURATIONS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 3.0, 5.0, 8.0, 15.0)
-"""The durations that a search draws, and shrinks to."""
 
 
 class KillTrigger(enum.StrEnum):
@@ -28,8 +25,6 @@ class ScheduledFault:
 
     Attributes:
         at_s: when it begins, counted from the start of the schedule.
-        at_request: in a search, the request that it begins with, counted from 1. With 0 it begins
-            before the first, and `lasts_s` counts from when the nodes have noticed it.
         after_detection: `lasts_s` counts from when the nodes have noticed it.
         is_permanent: it never ends; a change of the members has to replace its nodes.
     """
@@ -38,7 +33,6 @@ class ScheduledFault:
     lasts_s: float
     _: KW_ONLY
     at_s: float = 0.0
-    at_request: int = 0
     after_detection: bool = False
     trigger: KillTrigger = KillTrigger.ANY
     is_permanent: bool = False

@@ -15,7 +15,7 @@ import asyncio
 import errno
 import operator
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Any, Final
@@ -58,10 +58,12 @@ class Application:
         watch: called before each connection to a node, with the node's address and the node given
             to `beside` ("" if none). It returns a `Tap` that observes the connection, and is also
             told if connecting fails.
+        node_ports: the ports on loopback that lead to a node, with its address.
     """
 
     def __init__(self, world: World) -> None:
         self.watch: Callable[[Address, str], Tap] | None = None
+        self.node_ports: Mapping[int, Address] = {}
         self._world = world
         self._addresses: WeakKeyDictionary[socket.socket, Address] = WeakKeyDictionary()
         self._servers: dict[int, Host] = {}
@@ -111,6 +113,8 @@ class Application:
             host, port = self._addresses.get(sock, ("an open socket", 0))
             sock.close()
         port, tap = int(port or 0), None
+        if host in _LOCAL_HOST_NAMES and port in self.node_ports:
+            host, port = self.node_ports[port]
         if host in _LOCAL_HOST_NAMES and port in self._servers and not ssl:
             address = Address(self._servers[port].name, port)
         elif host is not None and host in self._world.machines and not ssl:
@@ -127,7 +131,9 @@ class Application:
             if all_errors and isinstance(error, OSError):
                 raise ExceptionGroup("create_connection failed", [error]) from None
             raise
-        end.tap = tap
+        if tap:
+            end.tap = tap
+            tap.opened(end)
         end.set_extra_info("socket", SocketInfo(end.get_extra_info("sockname"), address))
         return end, end.get_protocol()
 

@@ -41,6 +41,7 @@ _OF_NO_PROCESS = Context()
 class Tap(Protocol):
     """Observes the bytes that one end of a connection sends and receives, and its closing."""
 
+    def opened(self, end: "Endpoint") -> None: ...
     def sent(self, data: bytes) -> None: ...
     def received(self, data: bytes) -> None: ...
     def closed(self) -> None: ...
@@ -96,6 +97,13 @@ class Pipe:
         self._queue: deque[tuple[float, Travelling]] = deque()
         self._waiting = False
         self._broken = False
+        self.is_held = False
+
+    def release(self) -> None:
+        """End `is_held`, during which nothing arrives."""
+        self.is_held = False
+        if self._queue and not self._waiting:
+            self._wait()
 
     def send(self, item: Travelling) -> None:
         """Put bytes or a mark on the way; what was sent before it arrives before it."""
@@ -138,7 +146,7 @@ class Pipe:
     def _arrive(self) -> None:
         """The first in the queue is due."""
         self._waiting = False
-        if not self._queue:
+        if not self._queue or self.is_held:
             return
         cut = self.link.cut
         for stream in self.streams:
@@ -190,12 +198,12 @@ class Endpoint(asyncio.Transport):
         self._in: Pipe
         self._trace = trace
         self._name = f"{there}>{here}"
-        self._protocol: asyncio.Protocol
+        self._protocol = asyncio.Protocol()  # until `join`
         self._inbox = bytearray()
         self._finished = False
         self._reading = True
         self._pumping = False
-        self._closing = False
+        self._closing = self._is_loss_told = False
         self._has_sent_eof = False
         self._writing_paused = False
         self._low_bytes, self._high_bytes = DEFAULT_HIGH_BYTES // 4, DEFAULT_HIGH_BYTES
@@ -205,7 +213,14 @@ class Endpoint(asyncio.Transport):
         self._in = pipe
         self._protocol = protocol
         protocol.connection_made(self)
+        if self._is_loss_told:  # a paused process can hear of the reset before it accepts
+            protocol.connection_lost(ConnectionResetError("connection reset by peer"))
         self._pump_soon()
+
+    @property
+    def outgoing(self) -> Pipe:
+        """The pipe that this end sends through."""
+        return self._out
 
     def sends_through(self, stream: Stream) -> bool:
         """Whether the bytes that this end sends pass through `stream`."""
@@ -391,6 +406,7 @@ class Endpoint(asyncio.Transport):
             self._in_process(self._say_lost, error)
 
     def _say_lost(self, error: Exception | None) -> None:
+        self._is_loss_told = True
         if self.tap:
             self.tap.closed()
         self._protocol.connection_lost(error)

@@ -57,6 +57,7 @@ class VirtualLoop(ProcessLoop):
         errors: what reached the loop's exception handler; a simulation with any of these failed.
         application_processes: those that run an application's code, and not a node.
         seal: tells what was refused.
+        limit_s: the time after which the simulation counts as stuck.
     """
 
     _ready: deque[asyncio.Handle]
@@ -72,7 +73,7 @@ class VirtualLoop(ProcessLoop):
         self.application_processes: set[Process] = set()
         self.seal = seal
         self.next_number = count(1).__next__
-        self._limit_s = limit_s
+        self.limit_s = limit_s
         self._thread = threading.get_ident()
         self._now_s = 0.0
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
@@ -111,6 +112,11 @@ class VirtualLoop(ProcessLoop):
         timer._scheduled = True  # type: ignore[attr-defined]
         heapq.heappush(self._timers, (when, self.next_number(), timer))
         return timer
+
+    def postpone(self, timer: asyncio.TimerHandle, by_s: float) -> None:
+        timer._when += by_s  # type: ignore[attr-defined]
+        timer._scheduled = True  # type: ignore[attr-defined]
+        heapq.heappush(self._timers, (timer.when(), self.next_number(), timer))
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         if not handle._scheduled:  # type: ignore[attr-defined]
@@ -172,8 +178,8 @@ class VirtualLoop(ProcessLoop):
         if not timers:
             raise SimulationStuck(f"everything waits, and for nothing:\n{self._waiting()}")
         when_s = timers[0][0]
-        if when_s > self._limit_s:
-            raise SimulationStuck(f"not done after {self._limit_s} s:\n{self._waiting()}")
+        if when_s > self.limit_s:
+            raise SimulationStuck(f"not done after {self.limit_s} s:\n{self._waiting()}")
         if when_s > self._now_s:
             self._now_s, self._callbacks_at_jump = when_s, self._callbacks
 
@@ -246,7 +252,7 @@ class VirtualLoop(ProcessLoop):
         self.set_exception_handler(lambda _, __: None)
         for process in list(self.held):
             process.resume()
-        self._limit_s = self._now_s + BURIAL_S_MAX
+        self.limit_s = self._now_s + BURIAL_S_MAX
         self._callbacks_at_jump = self._callbacks
         while tasks := self._tasks():
             for task in tasks:
@@ -282,28 +288,27 @@ def simulate(
         RealIoError: something inside reached for the real world.
         AssertionError: an exception inside that nobody retrieved.
     """
-    with _collector_off(), forbid_real_io() as seal:
+    with collector_off(), forbid_real_io() as seal:
         loop = VirtualLoop(seal, limit_s=limit_s)
         try:
             result = loop.run_until_complete(main(loop))
             gc.collect()  # a task that failed unheard says so when it is collected
         finally:
-            with _logs_off():
-                loop.cancel_remaining_tasks()
-            loop.close()
+            shut_down(loop)
     seal.check()
     loop.check()
     return result
 
 
-@contextmanager
-def _logs_off() -> Iterator[None]:
+def shut_down(loop: VirtualLoop) -> None:
+    """End the remaining tasks without their logs, and close the loop."""
     level = logging.root.manager.disable
     logging.disable()
     try:
-        yield
+        loop.cancel_remaining_tasks()
     finally:
         logging.disable(level)
+    loop.close()
 
 
 THAW_EVERY = 500
@@ -314,7 +319,8 @@ _simulations = count(1)
 
 
 @contextmanager
-def _collector_off() -> Iterator[None]:
+def collector_off() -> Iterator[None]:
+    """Inside the block, the garbage collector runs only where the loop calls it."""
     was_on = gc.isenabled()
     gc.disable()
     if next(_simulations) % THAW_EVERY == 0:

@@ -11,13 +11,12 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from functools import lru_cache, partial
-from types import BuiltinFunctionType
+from functools import cache, partial
+from types import BuiltinFunctionType, ModuleType
 from typing import Any, Final
 
 import time_machine
 
-from chaos.errors import SettingError
 from chaos.simulation.interception import Handler, InterceptedFunction, intercept_functions
 from chaos.simulation.io_guard import GUARDED_SITES, SHARED_GENERATOR_METHODS
 from chaos.simulation.world import EPOCH_MS, World
@@ -58,18 +57,15 @@ def simulated_time_and_randomness(world: World) -> Iterator[None]:
     rng = world.rng("application")
     handlers = _make_handlers(world, rng)
     sites = [site for site in GUARDED_SITES if site.key in handlers]
-    sites += [site for site in _imported_by_name(len(sys.modules)) if site.name in vars(site.owner)]
+    sites += find_imports_by_name()
     with ExitStack() as undo:
         undo.enter_context(intercept_functions(sites, handlers))
         undo.callback(_SHARED_GENERATOR.setstate, _SHARED_GENERATOR.getstate())
         _SHARED_GENERATOR.seed(rng.getrandbits(64))
         try:
             wall = undo.enter_context(time_machine.travel(0, tick=False))
-        except RuntimeError as error:  # freezegun is active
-            raise SettingError(
-                f"the simulation cannot set the clock: {error} Freeze the time inside the test, or"
-                " not at all."
-            ) from None
+        except RuntimeError:  # freezegun is active
+            raise world.loop.seal.refuse("a frozen clock") from None
         undo.enter_context(
             replace_attribute(
                 wall, "time_ns", lambda: EPOCH_MS * 10**6 + int(world.true_time_s() * 1e9)
@@ -103,12 +99,21 @@ def _make_handlers(world: World, rng: random.Random) -> dict[str, Handler]:
     }
 
 
-@lru_cache(1)
-def _imported_by_name(_modules_count: int) -> list[InterceptedFunction]:
+def find_imports_by_name() -> list[InterceptedFunction]:
+    """Where modules hold a clock or `urandom` under a name of their own. Each is searched once."""
+    return [
+        site
+        for name, module in list(sys.modules.items())
+        if type(module) is type(sys) and not name.startswith(_TEST_RUNNERS)
+        for site in _search_module(module)
+        if site.name in vars(module)
+    ]
+
+
+@cache
+def _search_module(module: ModuleType) -> list[InterceptedFunction]:
     return [
         InterceptedFunction(module, name, key)
-        for module_name, module in list(sys.modules.items())
-        if type(module) is type(sys) and not module_name.startswith(_TEST_RUNNERS)
         for name, value in vars(module).items()
         if type(value) is BuiltinFunctionType
         and (key := _KEYS_OF_BUILTINS.get((value.__module__, value.__name__)))

@@ -7,7 +7,8 @@ at the very end, when the trace is closed, so that Python can tidy up.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, Self, TypeVar
 
@@ -35,6 +36,10 @@ class ProcessLoop(asyncio.BaseEventLoop):
         """Run these callbacks next, in this order."""
         self._ready.extend(handles)  # type: ignore[attr-defined]
 
+    def postpone(self, timer: asyncio.TimerHandle, by_s: float) -> None:
+        """Set a timer again that was due, and has not run."""
+        raise NotImplementedError
+
 
 class Process:
     """Everything that runs on behalf of one node between its start and its end.
@@ -60,6 +65,15 @@ class Process:
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """A task of this process."""
         return self._loop.create_task(work, context=self.context.copy())
+
+    @contextmanager
+    def adopt_task(self) -> Iterator[None]:
+        """Inside the block, the running task pauses with this process, as do those it starts."""
+        token = _current.set(self)
+        try:
+            yield
+        finally:
+            _current.reset(token)
 
     async def call(self, work: Coroutine[Any, Any, T]) -> T:
         """Run `work` in this process for a caller outside it.
@@ -90,6 +104,14 @@ class Process:
             self._loop.held.remove(self)
             self._loop.make_ready(self._parked)
             self._parked = []
+
+    def postpone_timers(self, by_s: float) -> None:
+        """Let the timers that became due in this pause run later, as if its clock stood still."""
+        timers = [one for one in self._parked if isinstance(one, asyncio.TimerHandle)]
+        self._parked = [one for one in self._parked if not isinstance(one, asyncio.TimerHandle)]
+        for timer in timers:
+            if not timer.cancelled():
+                self._loop.postpone(timer, by_s)
 
     def kill(self) -> None:
         """Stop everything here for good; who waits for an answer gets `ProcessDied`."""

@@ -11,11 +11,13 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import count, pairwise
 from typing import Final
 from urllib.parse import unquote, unquote_to_bytes
 
 import httptools
 
+from chaos.simulation.connection import Endpoint
 from chaos.simulation.front_ends import REDIS_PORT
 from chaos.simulation.world import World
 from dynamo.core.buckets.property_settings import REDIS_TYPE
@@ -38,6 +40,8 @@ _KEY_PATH: Final = re.compile(
     r"(?:/types/([^/]+))?/buckets/([^/]+)/(?:keys|datatypes|counters)/([^/]+)"
 )
 _HANDSHAKE_COMMANDS: Final = frozenset({b"hello", b"auth", b"client", b"select"})
+_BLOCKING_COMMANDS: Final = re.compile(rb"b[lrz]m?(pop|move).*|wait.*")
+_LEASE_UNITS_S: Final = {b"ex": 1.0, b"px": 0.001}
 _NO_COMMAND_LIMITS: Final = CommandLimits(sys.maxsize, sys.maxsize, sys.maxsize)
 
 
@@ -47,8 +51,11 @@ class SeenRequest:
 
     Attributes:
         beside: the node given to `Application.beside`, whose network faults the client shares.
+        connection: numbers the application's connections.
         key: the key's name for display; empty unless the request has exactly one key.
         primaries: the primaries of that key.
+        is_blocking: it may wait for another client, as BLPOP does.
+        lease_s: the expiry of a write that only creates its key, as a lock is taken; else 0.
         ended_s: when its answer came or its connection ended; None until then.
         is_answered: an answer came, and it was neither an HTTP 5xx nor a Redis error.
     """
@@ -57,9 +64,12 @@ class SeenRequest:
     text: str
     sent_s: float
     beside: str = ""
+    connection: int = 0
     key: str = ""
     primaries: tuple[str, ...] = ()
     is_write: bool = False
+    is_blocking: bool = False
+    lease_s: float = 0.0
     ended_s: float | None = None
     answer: str = NO_REPLY
     is_answered: bool = False
@@ -69,16 +79,19 @@ class RequestLog:
     """Records the requests that an application sends to the simulated nodes.
 
     Attributes:
-        on_sent: called with each request, before the node receives it.
+        on_sent: called with each request and its connection, before the node receives it.
+        on_ended: called with each request that got its answer, or lost its connection.
     """
 
     def __init__(self, world: World) -> None:
         self.requests: list[SeenRequest] = []
-        self.on_sent: Callable[[SeenRequest], None] = lambda request: None
+        self.on_sent: Callable[[SeenRequest, Endpoint], None] = lambda request, end: None
+        self.on_ended: Callable[[SeenRequest], None] = lambda request: None
+        self.next_connection = count(1).__next__
         self.now_s = world.loop.time
         self._ring = next(world.running()).ring
 
-    def watch(self, address: Address, beside: str) -> "_Tap":
+    def watch(self, address: Address, beside: str) -> "RequestTap":
         """Create the tap that parses a new connection to a node. Used as `Application.watch`."""
         return (_RedisTap if address.port == REDIS_PORT else _HttpTap)(self, address.host, beside)
 
@@ -91,13 +104,25 @@ class RequestLog:
         return tuple(sorted(self._ring.preference_list(partition, _REPLICAS).primaries))
 
 
-class _Tap:
+class RequestTap:
+    """Reads the requests of one connection."""
+
     def __init__(self, log: RequestLog, node: str, beside: str) -> None:
         self._log, self._node, self._beside = log, node, beside
         self._dialled_s = log.now_s()
         # Requests that await their replies. None stands for an unlogged request, e.g. a handshake.
         self._waiting: deque[SeenRequest | None] = deque()
         self._has_received_reply = False
+        self._connection = log.next_connection()
+        self._end: Endpoint
+
+    @property
+    def awaits_node(self) -> bool:
+        """Whether a reply is due, and depends on the nodes alone."""
+        return bool(self._waiting) and not (self._waiting[0] and self._waiting[0].is_blocking)
+
+    def opened(self, end: Endpoint) -> None:
+        self._end = end
 
     def sent(self, data: bytes) -> None:
         raise NotImplementedError
@@ -110,38 +135,44 @@ class _Tap:
         if not shown and (self._waiting or not self._has_received_reply):
             shown = [self._seen("connect", self._dialled_s)]
             shown[0].answer = "failed"
+        self._waiting.clear()
         for request in shown:
             request.ended_s = self._log.now_s()
+            self._log.on_ended(request)
 
     def _seen(self, text: str, at_s: float) -> SeenRequest:
         request = SeenRequest(node=self._node, text=text, sent_s=at_s, beside=self._beside)
+        request.connection = self._connection
         self._log.requests.append(request)
         return request
 
-    def _asked(self, text: str, key: Key | None, name: str, *, is_write: bool) -> None:
-        request = self._seen(text, self._log.now_s())
-        request.is_write = is_write
+    def _asked(self, request: SeenRequest, key: Key | None, name: str) -> None:
         if key is not None:
             request.key, request.primaries = name, self._log.primaries(key)
         self._waiting.append(request)
-        self._log.on_sent(request)
+        self._log.on_sent(request, self._end)
 
     def _answered(self, answer: str, *, is_answered: bool) -> None:
         self._has_received_reply = True
         if self._waiting and (request := self._waiting.popleft()):
             request.ended_s = self._log.now_s()
             request.answer, request.is_answered = answer, is_answered
+            self._log.on_ended(request)
 
 
 class _Message:
     """Collects an HTTP message from httptools' callbacks, and passes on its URL and body."""
 
     def __init__(self, on_complete: Callable[[bytes, bytes], None]) -> None:
+        self.headers: dict[bytes, bytes] = {}
         self._on_complete = on_complete
         self._url = self._body = b""
 
     def on_url(self, url: bytes) -> None:
         self._url += url
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self.headers[name.lower()] = value
 
     def on_body(self, body: bytes) -> None:
         self._body = (self._body + body)[:_BODY_BYTES_MAX]
@@ -152,12 +183,14 @@ class _Message:
             body = zlib.decompressobj(_GZIP).decompress(body, _BODY_BYTES_MAX) or body
         self._on_complete(self._url, body if len(body) < _BODY_BYTES_MAX else b"")
         self._url = self._body = b""
+        self.headers.clear()
 
 
-class _HttpTap(_Tap):
+class _HttpTap(RequestTap):
     def __init__(self, log: RequestLog, node: str, beside: str) -> None:
         super().__init__(log, node, beside)
-        self._requests = httptools.HttpRequestParser(_Message(self._on_request))
+        self._request = _Message(self._on_request)
+        self._requests = httptools.HttpRequestParser(self._request)
         self._answers = httptools.HttpResponseParser(_Message(self._on_answer))
         self._is_head_request = False
 
@@ -187,8 +220,11 @@ class _HttpTap(_Tap):
             name = _shown(bucket + b"/" + last) or path
         options = [one for one in query.split("&") if one and not one.startswith("timeout=")]
         target = f"{name}?{unquote('&'.join(options))}".removesuffix("?")
-        text = f"{method} {target} {_shown(body)}".rstrip()
-        self._asked(text, key, name, is_write=method not in ("GET", "HEAD"))
+        request = self._seen(f"{method} {target} {_shown(body)}".rstrip(), self._log.now_s())
+        request.is_write = method not in ("GET", "HEAD")
+        if b"if-none-match" in self._request.headers:
+            request.lease_s = _parse_amount(self._request.headers.get(b"x-dynamo-ttl", b""))
+        self._asked(request, key, name)
 
     def _on_answer(self, _url: bytes, body: bytes) -> None:
         if (status := self._answers.get_status_code()) >= 200:
@@ -196,7 +232,7 @@ class _HttpTap(_Tap):
             self._answered(f"{status} {said}".rstrip(), is_answered=status < 500)
 
 
-class _RedisTap(_Tap):
+class _RedisTap(RequestTap):
     def __init__(self, log: RequestLog, node: str, beside: str) -> None:
         super().__init__(log, node, beside)
         self._commands = Parser()
@@ -221,7 +257,12 @@ class _RedisTap(_Tap):
             keys, is_write = [*keys_in(row, words)], not {*(row.needs or ())} <= {Permission.GET}
         key = Key(REDIS_TYPE, self._database, keys[0]) if len(keys) == 1 else None
         text = " ".join(_shown(word) or "..." for word in words[:4]) + " ..." * (len(words) > 4)
-        self._asked(text, key, _shown(keys[0]) if key else "", is_write=is_write)
+        request = self._seen(text, self._log.now_s())
+        request.is_write, request.is_blocking = is_write, bool(_BLOCKING_COMMANDS.fullmatch(name))
+        options = [word.lower() for word in words[3:]] if name == b"set" else []
+        for unit, amount in pairwise(options if b"nx" in options else ()):
+            request.lease_s += _LEASE_UNITS_S.get(unit, 0) * _parse_amount(amount)
+        self._asked(request, key, _shown(keys[0]) if key else "")
 
     def received(self, data: bytes) -> None:
         self._unread += data
@@ -232,6 +273,10 @@ class _RedisTap(_Tap):
                 # RESP3 pushes (`>`) are not replies, except for those that confirm a subscription.
                 if kind != b">" or b"subscribe" in said:
                     self._answered(_shown(said, kind == b"-"), is_answered=kind != b"-")
+
+
+def _parse_amount(text: bytes) -> float:
+    return float(text) if re.fullmatch(rb"\d{1,12}(\.\d+)?", text) else 0.0
 
 
 def _reply_at(data: bytes, at: int) -> tuple[bytes, int]:

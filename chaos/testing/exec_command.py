@@ -6,7 +6,7 @@ import os
 import secrets
 import signal
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from random import Random
@@ -28,6 +28,17 @@ _FAULT_FREE_S: Final = (0.5, 2.0)
 _FAULT_DURATION_S: Final = (1.0, 4.0)
 _STOP_S_MAX: Final = 5.0
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+
+
+def name_variables(
+    urls: Iterable[str], redis_urls: Iterable[str], recover_url: str
+) -> dict[str, str]:
+    """The environment variables from which a command learns where the nodes are."""
+    return {
+        NODES_VARIABLE: ",".join(urls),
+        "DYNAMO_REDIS_URLS": ",".join(redis_urls),
+        "DYNAMO_RECOVER_URL": recover_url,
+    }
 
 
 def draw_schedule(
@@ -96,11 +107,8 @@ class CommandRun:
             return await asyncio.shield(breaking)
 
         async with _serve_callback(recovered) as recover_url:
-            variables = {
-                NODES_VARIABLE: ",".join(control.urls()),
-                "DYNAMO_REDIS_URLS": ",".join(map(control.redis_url, control.nodes)),
-                "DYNAMO_RECOVER_URL": recover_url,
-            }
+            redis_urls = map(control.redis_url, control.nodes)
+            variables = name_variables(control.urls(), redis_urls, recover_url)
             breaking = asyncio.create_task(self._inject_until_recovery(control))
             try:
                 self._process = process = await asyncio.create_subprocess_exec(

@@ -1,16 +1,16 @@
-"""Three tests that find the shop's mistakes, and pass once they are mended.
+"""Three tests that find the shop's mistakes, and pass once they are fixed.
 
 pytest docs/examples -k mistaken
-pytest docs/examples -k mended
+pytest docs/examples -k fixed
 """
 
 import pytest
 from aiohttp import test_utils
-from mended_shop import MendedShop
+from fixed_shop import FixedShop
 from shop import Shop, web_app
 
 
-@pytest.fixture(params=[Shop, MendedShop], ids=["mistaken", "mended"])
+@pytest.fixture(params=[Shop, FixedShop], ids=["mistaken", "fixed"])
 async def servers(request, dynamo_simulation):
     """Browsers for two servers of the shop, which use n1 and n3. Each run gets new ones."""
 

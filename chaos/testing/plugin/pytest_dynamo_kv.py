@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
@@ -34,9 +35,10 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
         return int(text if text.isdigit() else "")
 
     add = parser.getgroup("dynamo", "faults of a Dynamo cluster").addoption
+    add("--dynamo-budget", type=positive_number, metavar="S", help="search each test for S seconds")
     add("--dynamo-seeds", type=positive_number, metavar="N", help="search N seeds in each test")
     add("--dynamo-first-seed", type=whole_number, default=0, metavar="N", help="begin at seed N")
-    add("--dynamo-keep-going", action="store_true", help="count all seeds that fail")
+    add("--dynamo-keep-going", action="store_true", help="count all runs that fail")
     add("--dynamo-replay", metavar="RUN", help="repeat the run that a failure has printed")
 
 
@@ -44,8 +46,9 @@ def pytest_configure(config: pytest.Config) -> None:
     """Register the marker `dynamo_faults`."""
     config.addinivalue_line(
         "markers",
-        "dynamo_faults(seeds=20, nodes=5, faults=[VERB, ...], timeout_s=600): how a test with the"
-        " fixture dynamo_simulation is searched",
+        "dynamo_faults(faults=[KIND, ...], kill_caller=False, nodes=5, base_port=PORT, pairs=40,"
+        " seeds=20, budget_s=90, timeout_s=600): how a test with the fixture dynamo_simulation is"
+        " searched",
     )
 
 
@@ -59,22 +62,34 @@ def dynamo_cluster(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPat
 
 
 @pytest.fixture
-def dynamo_simulation() -> object:
-    """Five nodes on virtual time. The test runs many times, under drawn faults."""
-    _prepare_imports(_SIMULATION_FIXTURE)
-    from chaos.testing.fixtures.per_run import CLUSTER
+def dynamo_simulation(request: pytest.FixtureRequest) -> object:
+    """Five simulated nodes. The test runs many times, with each fault at each of its requests."""
+    if not _is_simulated(request.node):
+        _fail(f"take {_SIMULATION_FIXTURE} as an argument, and not from getfixturevalue")
+    from chaos.testing.fixtures.item_run import get_fixture_value
 
-    return CLUSTER
+    return get_fixture_value(request.node)
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Register the hooks of simulated tests, so that they see all fixtures being set up."""
+    if any(map(_is_simulated, session.items)):
+        with suppress(pytest.fail.Exception):  # each of these tests will fail with it
+            _register_hooks(session.config)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Register the hooks of simulated tests, before the fixtures of the first are set up."""
+    """Fail a simulated test whose hooks cannot be registered."""
     if _is_simulated(item):
-        _prepare_imports(_SIMULATION_FIXTURE)
-        from chaos.testing.fixtures import hooks
+        _register_hooks(item.config)
 
-        if not item.config.pluginmanager.is_registered(hooks):
-            item.config.pluginmanager.register(hooks)
+
+def _register_hooks(config: pytest.Config) -> None:
+    _prepare_imports(_SIMULATION_FIXTURE)
+    from chaos.testing.fixtures import hooks
+
+    if not config.pluginmanager.is_registered(hooks):
+        config.pluginmanager.register(hooks)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -85,7 +100,7 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:  # noqa: ANN401  no type in pytest 8.3
-    """Print, for each simulated test that passed, how many seeds and requests faults affected."""
+    """Print, for each simulated test that passed, what its search has covered."""
     lines = [
         f"{report.nodeid}: {summary}"
         for report in terminalreporter.stats.get("passed", ())

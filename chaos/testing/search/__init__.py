@@ -1,1 +1,1 @@
-"""Runs an application's test in the simulation, and searches for faults that make it fail."""
+"""Chooses the runs of an application's test, to find faults that make it fail, and reports."""

@@ -5,9 +5,8 @@ from random import Random
 from typing import Final
 
 from chaos.faults.generator import FaultTarget, choose_shape, select_fault_shapes
-from chaos.faults.schedule import DURATIONS_S, ScheduledFault
 from chaos.simulation.requests import SeenRequest
-from chaos.testing.search.cases import Case
+from chaos.testing.runs.cases import DURATIONS_S, Case, PlacedFault
 
 _EARLY_FAULT_FRACTION: Final = 0.2
 _BRIEF_FAULT_FRACTION: Final = 0.15
@@ -30,7 +29,7 @@ def draw_case(
     """Draw up to three faults of different shapes; fewer if there are few requests (`work`)."""
     rng, shapes = Random(f"faults/{seed}"), select_fault_shapes(kinds)
     asked = sorted({request.node for request in work})
-    faults: list[ScheduledFault] = []
+    faults: list[PlacedFault] = []
     for _ in range(min(3, len(shapes), rng.randint(1, 2) + len(work) // 5)):
         shapes.remove(shape := choose_shape(rng, shapes))
         is_of_reply = shape.kind == "lose-replies"
@@ -49,5 +48,5 @@ def draw_case(
         else:
             lasts_s = rng.choice(_LONG_SPLIT_DURATIONS_S if shape.kind == "split" else _LONG_S)
         is_before = not is_of_reply and rng.random() < _EARLY_FAULT_FRACTION
-        faults.append(ScheduledFault(fault, lasts_s, at_request=0 if is_before else at + 1))
+        faults.append(PlacedFault(fault, 0 if is_before else at + 1, lasts_s))
     return Case(seed, tuple(sorted(faults, key=lambda each: each.at_request)))

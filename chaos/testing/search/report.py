@@ -1,16 +1,15 @@
-"""Formats the result of a fault search: the faults, the affected requests, and how to replay."""
+"""Formats the result of a fault search: what it covered, or the faults and how to replay them."""
 
-import shlex
 import textwrap
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from chaos.errors import ClusterError
-from chaos.faults.schedule import ScheduledFault
+from chaos.faults.fault import Fault
 from chaos.simulation.requests import SeenRequest
-from chaos.testing.search.cases import FaultInterval, Run
-from chaos.testing.search.running import Hang
-from chaos.testing.search.search import Finding, SeedCounts
+from chaos.testing.runs.cases import CallerFault, FaultInterval, Run
+from chaos.testing.runs.failures import Hang
+from chaos.testing.search.search import Coverage, Finding, Progress
 from dynamo.core.reports.wording import list_nodes, pluralize
 
 _WIDTH: Final = 96
@@ -19,88 +18,144 @@ _UNABRIDGED_REQUESTS_MAX: Final = 14
 _KEYS_MAX: Final = 3
 
 WHY_RUNS_DIFFER: Final = (
-    "The test may keep state between runs (a global, a file, a fixture of wider scope), depend on"
-    " the order of a set (for strings, set PYTHONHASHSEED), or read clocks or randomness in C code."
+    "The test may keep state outside its process (a file, another database), depend on the order"
+    " of a set (for strings, set PYTHONHASHSEED), or read clocks or randomness in C code."
 )
 
 
+def format_coverage(coverage: Coverage, budget_s: float) -> str:
+    """The summary of a search that found no failure: what it tried, and what it left out."""
+    singles, follow_ups, seeds = coverage.singles, coverage.follow_ups, coverage.seeds
+    requests = pluralize(coverage.requests, "request")
+    if singles.done == singles.planned:
+        each = f"each of {requests}" if coverage.requests > 1 else requests
+        parts = [f"every single fault at {each} ({pluralize(singles.done, 'run')})"]
+    else:
+        parts = [f"{_count(singles, 'single fault')} at {len(coverage.reached)} of {requests}"]
+    if follow_ups.planned:
+        parts.append(f"{_count(follow_ups, 'fault')} at requests that only a fault brings about")
+    parts.append(_count(coverage.pairs, "pair") if coverage.pairs.planned else "no pairs")
+    text = f"{', '.join(parts)}, and {_count(seeds, 'seed')} passed."
+    if missed := singles.missed + follow_ups.missed + coverage.pairs.missed:
+        text += (
+            f" In {pluralize(missed, 'run')} the fault could not begin, since the work sent fewer"
+            " requests, or the request had no caller to kill."
+        )
+    if coverage.is_cut_short:
+        text += f" The budget of {budget_s:g} s cut the search short."
+    return text
+
+
+def format_progress(coverage: Coverage) -> str:
+    """One short line on what a search is doing."""
+    if coverage.failed:
+        return f"run {coverage.runs} has failed; shrinking and replaying it"
+    steps = {
+        "seeds": coverage.seeds,
+        "pairs": coverage.pairs,
+        "faults at new requests": coverage.follow_ups,
+        "single faults": coverage.singles,
+    }
+    begun = (f"{one.done} of {one.planned} {name}" for name, one in steps.items() if one.planned)
+    return f"{next(begun, 'the run without faults')} passed"
+
+
+def _count(progress: Progress, noun: str) -> str:
+    return f"{progress.done} of " * (progress.done < progress.planned) + pluralize(
+        progress.planned, noun
+    )
+
+
 def format_failure(
-    finding: Finding, tally: SeedCounts, test_id: str, *, is_known: bool = False
+    finding: Finding, coverage: Coverage, replay_command: str, *, is_known: bool = False
 ) -> str:
-    """The text after pytest's traceback. `is_known`: an earlier pytest run found the case."""
-    run = finding.run
+    """The faults, the timeline, and how to replay. `is_known`: an earlier session found it."""
     parts = [
-        _wrapped(_headline(finding, tally, is_known)),
-        "\n".join(_fault_lines(run)),
-        "\n".join(_timeline(run)),
-        _wrapped(_advice(finding)),
-        "Replay this run:\n\n"
-        f"    pytest {shlex.quote(test_id)} --dynamo-replay={shlex.quote(run.replay_string)}",
-        "\n".join(_on_real_nodes(finding)),
+        wrap(_headline(finding, coverage, is_known)),
+        "\n".join(_fault_lines(finding.run)),
+        "\n".join(_timeline(finding.run)),
+        wrap(_advice(finding.run)),
+        f"{wrap(_describe_repeatability(finding))}\n\n    {replay_command}",
     ]
-    return "\n" + "\n\n".join(filter(None, parts))
+    return "\n\n".join(filter(None, parts))
 
 
-def format_seed_counts(tally: SeedCounts) -> str:
-    """The summary line of a search that found no failure: how many seeds and requests it tried."""
-    met = pluralize(tally.requests, "request")
-    missed = f"; {tally.missed} more did not count, as none did there" * bool(tally.missed)
-    return f"{pluralize(tally.passed, 'seed')} passed, in which {met} met a fault{missed}"
-
-
-def describe_replay_match(run: Run, digest: str) -> str:
+def describe_replay(run: Run, digest: str) -> str:
     """A note on whether a replay's trace matches the original's `digest`; "" without a digest."""
     if digest in ("", run.digest):
         return "Its trace is the recorded one." * bool(digest)
-    return _wrapped(
+    return wrap(
         "Its trace is not the recorded one. That is expected if the code, a library or the marker"
         f" has changed. If not: {WHY_RUNS_DIFFER}"
     )
 
 
-def _wrapped(text: str) -> str:
+def describe_passed_replay(run: Run) -> str:
+    """The summary of a replay that did not fail."""
+    affected = pluralize(len(run.affected_requests), "request")
+    return f"the replay passed; its faults affected {affected}."
+
+
+def wrap(text: str) -> str:
+    """A paragraph, in lines as wide as those of the report."""
     return textwrap.fill(text, _WIDTH)
 
 
-def _headline(finding: Finding, tally: SeedCounts, is_known: bool) -> str:
-    case, drawn = finding.run.case, len(finding.drawn.faults)
-    if not case.faults:
-        others = f" Before it, {pluralize(tally.passed, 'seed')} passed with other timing."
-        drawn_too = "drawn " * bool(finding.run.spans)
-        return f"The test fails without any {drawn_too}fault.{others * bool(tally.passed)}"
-    count = len(case.faults)
-    said = f"The test fails under {'this fault' if count == 1 else f'these {count} faults'}"
-    if not tally.failed:
-        return f"{said}{', as in the last session' * is_known}:"
-    seeds = f"{len(tally.failed)} of {pluralize(len(tally.failed) + tally.passed, 'seed')} failed"
-    shrunk = f", shrunk from {drawn}" * (drawn > count)
-    return f"{said} (seed {case.seed}{shrunk}; {seeds}):"
+def _headline(finding: Finding, coverage: Coverage, is_known: bool) -> str:
+    count, original = len(finding.run.case.faults), len(finding.original.faults)
+    if not count:
+        passed = coverage.runs - coverage.failed
+        others = f" Before it, {pluralize(passed, 'run')} passed." * bool(passed)
+        return f"The test fails without any {'further ' * bool(finding.run.spans)}fault.{others}"
+    text = f"The test fails under {'this fault' if count == 1 else f'these {count} faults'}"
+    if not coverage.failed:
+        return f"{text}{', as in the last session' * is_known}:"
+    shrunk = f"shrunk from {original}; " * (original > count)
+    return f"{text} ({shrunk}{coverage.failed} of {pluralize(coverage.runs, 'run')} failed):"
+
+
+def _describe_repeatability(finding: Finding) -> str:
+    if not finding.replays:
+        return "This run took too long to be repeated. To replay it:"
+    if not finding.run.is_exact:
+        return (
+            "The application ran on real time, so a replay has the same faults, but may differ in"
+            f" timing. {finding.equal_replays} of {pluralize(finding.replays, 'replay')} failed in"
+            " the same way:"
+        )
+    if finding.equal_replays:
+        return "This run replays exactly:"
+    return f"Two runs with the same faults differed. {WHY_RUNS_DIFFER} So this replay may differ:"
 
 
 def _fault_lines(run: Run) -> Iterator[str]:
-    spans = list(run.spans)
+    spans = {span.placed: span for span in run.spans}
     for each in run.case.faults:
-        span = next((span for span in spans if _is_span_of_fault(span, each)), None)
-        met = [request for request in run.requests if span and span.affects_request(request)]
-        if span:
-            spans.remove(span)
-        begins = f"at request {each.at_request}" if each.at_request else "before the work"
+        span = spans.get(each)
+        sentence = each.fault.sentence
+        yield f"    {sentence.capitalize() if isinstance(each.fault, CallerFault) else sentence}."
+        place = f"at request {each.at_request}" if each.at_request else "before the work"
+        place += f", which {span.line} sends" if span and span.line else ""
+        if not each.lasts_s:
+            yield f"    This happens {place}."
+            continue
         ends = f"lasts {_seconds(each.lasts_s)}"
         if span and any(end_s <= span.until_s for _, end_s in run.work_intervals_s[-1:]):
             ends = "lasts until the work ends"
         elif not each.at_request:
             ends = f"ends {_seconds(each.lasts_s)} into it"
-        yield f"    {each.fault.sentence}."
-        failed = sum(not request.is_answered for request in met)
-        how = f"{failed} of them failed" if failed else "none failed"
-        how = how if len(met) > 1 else ("it failed" if failed else "it succeeded")
-        meets = f"{pluralize(len(met), 'request')} met it{f', and {how}' * bool(met)}"
-        yield f"    This begins {begins} and {ends}. {meets}."
+        effect = _describe_effect(span, run) if span and isinstance(span.fault, Fault) else ""
+        yield from textwrap.wrap(
+            f"    This begins {place}, and {ends}.{effect}", _WIDTH, subsequent_indent="    "
+        )
 
 
-def _is_span_of_fault(span: FaultInterval, each: ScheduledFault) -> bool:
-    own = each.fault
-    return (span.fault.kind, span.fault.groups[: len(own.groups)]) == (own.kind, own.groups)
+def _describe_effect(span: FaultInterval, run: Run) -> str:
+    affected = [*filter(span.affects_request, run.requests)]
+    failed = sum(not request.is_answered for request in affected)
+    how = f"of which {failed or 'none'} failed"
+    how = how if len(affected) > 1 else f"which {'failed' if failed else 'succeeded'}"
+    return f" It affected {pluralize(len(affected), 'request')}{f', {how}' * bool(affected)}."
 
 
 def _seconds(seconds: float) -> str:
@@ -118,10 +173,8 @@ class _Row(NamedTuple):
 def _timeline(run: Run) -> Iterator[str]:
     rows = sorted([*_event_rows(run), *_request_rows(run)], key=lambda row: row[:2])
     shown = [row.request for row in rows if row.request]
-    if not shown:
-        return
-    width = min(max(len(request.text) for request in shown), 48)
-    marks = " (* met a fault)" * any(row.mark.startswith("*") for row in rows)
+    width = min(max((len(request.text) for request in shown), default=0), 48)
+    marks = " (* affected by a fault)" * any(row.mark.startswith("*") for row in rows)
     yield f"Timeline{marks}:\n"
     for row in rows:
         at = f"{row.at_s - run.began_s:9.3f} s"
@@ -149,9 +202,9 @@ def _event_rows(run: Run) -> Iterator[_Row]:
         yield _Row(run.work_intervals_s[0][0], 0, "WORK  begins, once the nodes have noticed")
     for at_s, hints in run.recoveries if run.spans else ():
         delivered = f"{pluralize(hints, 'hint was', 'hints were')} delivered, and " * bool(hints)
-        yield _Row(at_s, 0, f"WHOLE {delivered}all replicas are equal")
+        yield _Row(at_s, 0, f"EQUAL {delivered}all replicas are equal")
     summary = str(run.error).partition("\n")[0]
-    yield _Row(run.ended_s, 2, f"FAILS {type(run.error).__name__}: {summary:.70}".rstrip(": "))
+    yield _Row(run.ended_s, 2, f"FAILS {run.outcome.signature[0]}: {summary:.70}".rstrip(": "))
 
 
 def _request_rows(run: Run) -> Iterator[_Row]:
@@ -190,22 +243,24 @@ def _left_out(requests: Sequence[SeenRequest]) -> str:
     )
 
 
-def _advice(finding: Finding) -> str:
-    run = finding.run
-    if not finding.repeats:
-        return f"Two runs with the same faults differed, so a replay may too. {WHY_RUNS_DIFFER}"
+def _advice(run: Run) -> str:
+    if not run.requests and not run.is_exact:
+        return (
+            "No request reached a simulated node. If the application has addresses of its own, fix"
+            " the ports: a base port of 8098 gives those of `dynamo up`."
+        )
     has_worked = (
         len(run.work_intervals_s) > len(run.recoveries)
         and run.work_intervals_s[-1][1] < run.ended_s
     )
-    if has_worked and run.place[0] in (Hang.__name__, ClusterError.__name__):
+    if has_worked and run.outcome.signature[0] in (Hang.__name__, ClusterError.__name__):
         return (
             "The work had ended, and the nodes had not recovered. Unless a task of the application"
             " goes on writing or timeout_s is too short, that is a bug of the store."
         )
-    is_in_work = bool(run.work_intervals_s) and run.work_intervals_s[-1][1] > run.ended_s - 1
+    is_in_work = len(run.work_intervals_s) > len(run.recoveries)
     has_failed = any(not request.is_answered for request in run.affected_requests[-3:])
-    is_assertion_or_hang = run.place[0] in ("AssertionError", "Failed", Hang.__name__)
+    is_assertion_or_hang = run.outcome.signature[0] in ("AssertionError", "Failed", Hang.__name__)
     if is_in_work and has_failed and not is_assertion_or_hang:
         return (
             "The error of a request ended the work. Under faults some requests must fail. If the"
@@ -215,11 +270,13 @@ def _advice(finding: Finding) -> str:
     return ""
 
 
-def _on_real_nodes(finding: Finding) -> Iterator[str]:
+def format_real_cluster_recipe(finding: Finding, *, is_async: bool) -> str:
+    """The code that injects the faults into `dynamo_cluster`; "" if that lacks one of them."""
     run = finding.run
-    if not run.case.faults:
-        return
-    calls = ", ".join(f"dynamo_cluster.{each.fault.python_call}" for each in run.case.faults)
+    faults = [each.fault for each in run.case.faults if isinstance(each.fault, Fault)]
+    if not faults or len(faults) < len(run.case.faults):
+        return ""
+    calls = ", ".join(f"dynamo_cluster.{fault.python_call}" for fault in faults)
     numbers = [at for at, one in enumerate(run.work, 1) if run.is_affected(one)] or [1]
     which = f"requests {numbers[0]} to {numbers[-1]}" if numbers[1:] else f"request {numbers[0]}"
     what = (
@@ -227,7 +284,9 @@ def _on_real_nodes(finding: Finding) -> Iterator[str]:
         if finding.fails_throughout
         else f"only {which} of the timeline"
     )
-    yield "Try it on real nodes, with a plugin such as pytest-asyncio:\n"
-    yield f"    async with {calls}:"
-    yield f"        ...  # {what}"
-    yield "    await dynamo_cluster.recover()"
+    return (
+        f"Try it on real nodes{', with a plugin such as pytest-asyncio' * is_async}:\n\n"
+        f"    {'async ' * is_async}with {calls}:\n"
+        f"        ...  # {what}\n"
+        f"    {'await ' * is_async}dynamo_cluster.recover()"
+    )

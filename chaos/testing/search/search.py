@@ -1,46 +1,38 @@
-"""The fault search: runs a test without faults, then with each seed's faults, until it fails."""
+"""The fault search: runs a test without faults, then under more and more of them, until it fails.
+
+1. Each single fault at each request of the run without faults, and before the work.
+2. Each single fault at the requests that only a fault brings about, such as those of a fallback.
+3. Some pairs of faults.
+4. Random cases of up to three faults, one for each seed.
+"""
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from random import Random
 from typing import Final
 
 from chaos.errors import SettingError
-from chaos.faults.generator import DEFAULT_KINDS
-from chaos.faults.schedule import DURATIONS_S
-from chaos.faults.shrinking import shrink
-from chaos.testing.search.cases import Case, Run
+from chaos.faults.fault import Fault
+from chaos.faults.generator import select_fault_shapes
+from chaos.testing.runs.cases import DURATIONS_S, Case, Run
 from chaos.testing.search.drawing import draw_case
+from chaos.testing.search.placements import Placement, Planner, describe_shape
+from chaos.testing.search.settings import SEEDS_DEFAULT, SearchSettings
+from chaos.testing.search.shrinking import shrink
 
 _TRIES_PER_SEED: Final = 3
 """The search tries up to this many times the requested number of seeds, because a seed whose faults
 affected no request does not count."""
 
-_FAULTS_EXTRA_TIME_S: Final = 120.0
+_VIRTUAL_EXTRA_S: Final = 120.0
+_REAL_EXTRA_S: Final = 45.0
 """The timeout of a run with faults is at most this plus three times the fault-free run's time."""
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SearchSettings:
-    """The settings from the marker `dynamo_faults` and from pytest's command line.
-
-    Attributes:
-        faults: the kinds of fault to draw from.
-        timeout_s: the virtual time that a run may take.
-        continues_after_failure: continue after a failure, to count all failing seeds.
-    """
-
-    seeds: int = 20
-    nodes: int = 5
-    faults: Sequence[str] = DEFAULT_KINDS
-    timeout_s: float = 600.0
-    first_seed: int = 0
-    continues_after_failure: bool = False
-
-    @property
-    def node_names(self) -> list[str]:
-        """n1, n2, ..."""
-        return [f"n{number + 1}" for number in range(self.nodes)]
+_SHRINKING_S_MAX: Final = 30.0
+_INEXACT_REPLAYS: Final = 3
+_SAMPLE_REQUESTS_MAX: Final = 20_000
+"""Pairs are taken from the runs of single faults that fit in so many requests, to bound memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,127 +41,244 @@ class Finding:
 
     Attributes:
         run: the simplest failing run.
-        drawn: the original case, before shrinking.
-        repeats: the failure is reproducible: a second run gave the same trace and the same failure.
+        original: the case before shrinking.
+        replays: how often the run was repeated, and `equal_replays` how often with the same
+            failure. On virtual time the trace must be the same, too.
         fails_throughout: the test also fails if the faults last for the whole of `under_faults`.
     """
 
     run: Run
-    drawn: Case
-    repeats: bool
+    original: Case
+    replays: int
+    equal_replays: int
     fails_throughout: bool = False
 
 
 @dataclass(slots=True)
-class SeedCounts:
-    """The seeds of a search that `passed`, `failed`, or whose faults hit no request (`missed`).
+class Progress:
+    """How many of the `planned` runs of one step are `done`.
 
-    `requests` counts the requests that faults affected in the seeds that passed.
+    A run is `missed`, and not done, if its fault never began, or for a seed, affected no request.
     """
 
-    passed: int = 0
+    planned: int = 0
+    done: int = 0
     missed: int = 0
+
+
+@dataclass(slots=True)
+class Coverage:
+    """What a search has tried.
+
+    Attributes:
+        requests: how many the work sends without faults.
+        reached: the numbers of those at which a single fault was tried.
+        failed: how many runs failed.
+        is_cut_short: the budget has ended a step.
+    """
+
     requests: int = 0
-    failed: list[int] = field(default_factory=list)
+    reached: set[int] = field(default_factory=set)
+    singles: Progress = field(default_factory=Progress)
+    follow_ups: Progress = field(default_factory=Progress)
+    pairs: Progress = field(default_factory=Progress)
+    seeds: Progress = field(default_factory=Progress)
+    runs: int = 0
+    failed: int = 0
+    is_cut_short: bool = False
 
 
 class Search:
-    """The fault search for one test. Methods raise `SettingError` if the test is unsuitable."""
+    """The fault search for one test. Methods raise `SettingError` if the test is unsuitable.
 
-    def __init__(self, run: Callable[[Case, float], Run], settings: SearchSettings) -> None:
-        """`run` runs the test once, given a case and a timeout in virtual seconds."""
-        self.tally = SeedCounts()
-        self._run_with_timeout = run
-        self._settings = settings
-        self._calm: Run | None = None
+    Attributes:
+        on_run: called after each run of `find_failure`.
+    """
+
+    def __init__(
+        self,
+        run: Callable[[Case, float], Run],
+        settings: SearchSettings,
+        clock_s: Callable[[], float],
+    ) -> None:
+        """`run` runs the test once, given a case and a timeout. The budget is on `clock_s`."""
+        self.coverage, self.settings = Coverage(), settings
+        self.on_run: Callable[[], None] = lambda: None
+        self._run_with_timeout, self._clock_s = run, clock_s
+        self._planner = Planner(settings.node_names, settings.kinds)
+        self._deadline_s = clock_s() + settings.budget_s
+        self._baseline: Run | None = None
 
     def run_baseline(self, seed: int) -> Run:
         """The fault-free run for this seed. Seeds with the same `Case.cluster_seed` share it."""
-        if self._calm is None or self._calm.case.cluster_seed != Case(seed).cluster_seed:
-            self._calm = self._run_with_timeout(Case(seed), self._settings.timeout_s)
-        return self._calm
+        if self._baseline is None or self._baseline.case.cluster_seed != Case(seed).cluster_seed:
+            self._baseline = self._run_with_timeout(Case(seed), self.settings.timeout_s)
+        return self._baseline
 
     def run(self, case: Case) -> Run:
-        """Run a case. Its fault-free baseline runs first, which also warms caches and imports."""
-        calm, timeout_s = self.run_baseline(case.seed), self._settings.timeout_s
-        if case.faults:
-            timeout_s = min(timeout_s, 3 * (calm.ended_s - calm.began_s) + _FAULTS_EXTRA_TIME_S)
+        """Run a case, with a timeout that follows from its baseline."""
+        baseline, timeout_s = self.run_baseline(case.seed), self.settings.timeout_s
+        if case.faults and baseline.is_exact:
+            timeout_s = min(timeout_s, 3 * (baseline.ended_s - baseline.began_s) + _VIRTUAL_EXTRA_S)
+        elif case.faults:
+            timeout_s = min(timeout_s, 3 * baseline.real_s + _REAL_EXTRA_S)
         return self._run_with_timeout(case, math.ceil(timeout_s))
 
-    def first_failure(self) -> Run | None:
-        """Run the test with each seed's faults. Returns the first failing run, or None."""
-        settings, tally, first = self._settings, self.tally, None
-        for tried in range(settings.seeds * _TRIES_PER_SEED):
-            calm = self.run_baseline(seed := settings.first_seed + tried)
-            if calm.error:
-                return first or calm
-            _require_requests_under_faults(calm)
-            run = self.run(draw_case(seed, calm.work, settings.node_names, settings.faults))
-            if run.error:
-                first = first or run
-                tally.failed.append(seed)
-            elif met := run.affected_requests:
-                tally.passed += 1
-                tally.requests += len(met)
-            else:
-                tally.missed += 1
-            is_done = tally.passed + len(tally.failed) == settings.seeds
-            if is_done or (first and not settings.continues_after_failure):
-                return first
-        if first:
-            return first
-        raise SettingError(
-            f"no request met a fault in {tally.missed} of {tally.missed + tally.passed} runs, so"
-            " they prove nothing; give under_faults more requests, or allow more kinds of faults"
-        )
+    def find_failure(self) -> Run | None:
+        """Search. Returns the first failing run, or None."""
+        first = None
+        for run in self._list_runs():
+            self.coverage.runs += 1
+            self.coverage.failed += run.error is not None
+            self.on_run()
+            first = first or (run if run.error else None)
+            if run.error and not (run.case.faults and self.settings.continues_after_failure):
+                break
+        return first
+
+    def _list_runs(self) -> Iterator[Run]:
+        coverage, baseline = self.coverage, self.run_baseline(self.settings.first_seed)
+        yield baseline
+        _require_requests_under_faults(baseline)
+        coverage.requests = len(baseline.work)
+        passed: list[Run] = []
+        room = _SAMPLE_REQUESTS_MAX
+        for run in self._try(self._planner.list_singles(baseline), coverage.singles):
+            if run.has_begun_all_faults:
+                coverage.reached |= {run.case.faults[0].at_request} - {0}
+                if not run.error and (room := room - len(run.requests)) >= 0:
+                    passed.append(run)
+            yield run
+        if not coverage.is_cut_short:
+            follow_ups, pairs = self._plan_second_faults(baseline, passed)
+            yield from self._try(follow_ups, coverage.follow_ups)
+            yield from self._try(pairs[: self.settings.pairs], coverage.pairs)
+            coverage.pairs.planned = len(pairs)
+        yield from self._try_seeds()
+
+    def _try(self, placements: Sequence[Placement], progress: Progress) -> Iterator[Run]:
+        progress.planned = len(placements)
+        for faults in placements:
+            if self._is_out_of_time():
+                return
+            run = self.run(Case(self.settings.first_seed, faults))
+            progress.done += run.has_begun_all_faults
+            progress.missed += not run.has_begun_all_faults
+            yield run
+
+    def _is_out_of_time(self) -> bool:
+        self.coverage.is_cut_short |= self._clock_s() >= self._deadline_s
+        return self.coverage.is_cut_short
+
+    def _plan_second_faults(
+        self, baseline: Run, passed: Sequence[Run]
+    ) -> tuple[list[Placement], list[Placement]]:
+        """The faults at requests that the baseline lacks, and all other pairs in a random order.
+
+        A new request is followed under the first fault that brings it about, and again under the
+        first that leaves a write in doubt, since then the stored data differs.
+        """
+        known = {*map(describe_shape, baseline.work)}
+        followed: set[object] = set()
+        follow_ups: list[Placement] = []
+        pairs: list[Placement] = []
+        for run in passed:
+            first = run.case.faults
+            is_in_doubt = first[0].fault.kind == "lose-replies"
+            for at, placements in self._planner.list_by_request(run):
+                shape = describe_shape(run.work[at - 1])
+                is_new = shape not in known and (shape, is_in_doubt) not in followed
+                followed.add((shape, is_in_doubt))
+                (follow_ups if is_new else pairs).extend(first + each for each in placements)
+        Random(self.settings.first_seed).shuffle(pairs)
+        # Half of the pairs that are tried are a lost reply under a fault that still lasts.
+        likely = [one for one in pairs if one[0].lasts_s and one[-1].fault.kind == "lose-replies"]
+        return follow_ups, [*dict.fromkeys(likely[: self.settings.pairs // 2] + pairs)]
+
+    def _try_seeds(self) -> Iterator[Run]:
+        settings, progress = self.settings, self.coverage.seeds
+        if select_fault_shapes(settings.kinds):
+            progress.planned = SEEDS_DEFAULT if settings.seeds is None else settings.seeds
+        for tried in range(progress.planned * _TRIES_PER_SEED):
+            if progress.done == progress.planned:
+                return
+            if settings.seeds is None and self._is_out_of_time():
+                return
+            baseline = self.run_baseline(seed := settings.first_seed + tried)
+            if baseline.error:
+                yield baseline
+            _require_requests_under_faults(baseline)
+            run = self.run(draw_case(seed, baseline.work, settings.node_names, settings.kinds))
+            counts = bool(run.error or run.affected_requests)
+            progress.done += counts
+            progress.missed += not counts
+            yield run
+        if progress.done < progress.planned and not self.coverage.failed:
+            raise SettingError(
+                f"the faults of {progress.missed} of {progress.missed + progress.done} seeds"
+                " affected no request, so they prove nothing; give under_faults more requests, or"
+                " allow more kinds of faults"
+            )
 
     def shrink_failure(self, failed: Run, *, shrinks: bool = True) -> Finding:
-        """Shrink a failing case, and run it again last, so that pytest shows that run's output."""
-        runs = {failed.case: failed}
+        """Shrink a failing case, and see how well it replays."""
+        runs, seed = {failed.case: failed}, failed.case.seed
+        deadline_s = self._clock_s() + _SHRINKING_S_MAX
 
         def fails_alike(case: Case) -> bool:
-            if (run := self.run(case)).place == failed.place:
+            if self._clock_s() < deadline_s and _is_same_failure(run := self.run(case), failed):
                 runs[case] = run
             return case in runs
 
-        if failed.case.faults and fails_alike(calm_case := Case(failed.case.seed)):
+        if failed.case.faults and fails_alike(calm := Case(seed)):
             # The test passed without faults before, so an earlier run must have left state behind.
-            return Finding(run=runs[calm_case], drawn=calm_case, repeats=False)
-        case = failed.case
+            return Finding(run=runs[calm], original=calm, replays=1, equal_replays=0)
+        faults = failed.case.faults
         if shrinks:
-            seed = case.seed
-            case = Case(seed, shrink(case.faults, lambda faults: fails_alike(Case(seed, faults))))
-        throughout = False
-        if case.faults:
-            calm = self.run_baseline(case.seed)
-            lasts_s = 2 * (calm.ended_s - calm.began_s + DURATIONS_S[-1])
-            faults = tuple(replace(fault, at_request=0, lasts_s=lasts_s) for fault in case.faults)
-            if fails_alike(whole := replace(case, faults=faults)):
+            # On real time, the shortest fault that fails would fail only sometimes.
+            faults = shrink(faults, lambda one: fails_alike(Case(seed, one)), times=failed.is_exact)
+        run, throughout = runs[Case(seed, faults)], False
+        if faults and all(isinstance(each.fault, Fault) for each in faults) and failed.is_exact:
+            baseline = self.run_baseline(seed)
+            lasts_s = 2 * (baseline.ended_s - baseline.began_s + DURATIONS_S[-1])
+            whole = Case(seed, tuple(replace(one, at_request=0, lasts_s=lasts_s) for one in faults))
+            if fails_alike(whole):
                 ended_s = runs[whole].work_intervals_s[-1][1]
                 throughout = all(span.until_s >= ended_s for span in runs[whole].spans)
-        last = self.run(case)
-        repeats = (last.digest, last.place) == (runs[case].digest, failed.place)
+        replays: list[Run] = []
+        for _ in range(1 if run.is_exact else _INEXACT_REPLAYS):
+            if self._clock_s() + run.real_s > deadline_s + _SHRINKING_S_MAX:
+                break
+            replays.append(self.run(run.case))
         return Finding(
-            run=last if repeats else runs[case],
-            drawn=failed.case,
-            repeats=repeats,
+            run=run,
+            original=failed.case,
+            replays=len(replays),
+            equal_replays=sum(
+                _is_same_failure(one, run) and one.digest == run.digest for one in replays
+            ),
             fails_throughout=throughout,
         )
 
 
-def _require_requests_under_faults(calm: Run) -> None:
-    if not calm.work_intervals_s:
+def _is_same_failure(run: Run, failed: Run) -> bool:
+    return run.outcome.signature == failed.outcome.signature
+
+
+def _require_requests_under_faults(baseline: Run) -> None:
+    if not baseline.work_intervals_s:
         raise SettingError(
-            "the test never awaits dynamo_simulation.under_faults(...), so no fault can be drawn;"
+            "the test never runs dynamo_simulation.under_faults(...), so no fault can be tried;"
             " pass it the work that should meet faults"
         )
-    if not calm.work:
+    if not baseline.work:
         raise SettingError(
-            "the work given to under_faults sent no request to a node, so it cannot meet a fault;"
-            " move the requests into that coroutine"
+            "the work sent no request to a simulated node, so no fault can be tried; move the"
+            " requests into it, and give the application the nodes' addresses, or fix their ports"
         )
-    if not calm.spans and all(not one.is_answered or one.answer[:4] == "400 " for one in calm.work):
-        first = calm.work[0]
+    are_refused = (not one.is_answered or one.answer[:4] == "400 " for one in baseline.work)
+    if not baseline.spans and all(are_refused):
+        first = baseline.work[0]
         raise SettingError(
             "every request of the work fails even without a fault, so a search would prove nothing;"
             f" the first is {first.text} -> {first.answer}"

@@ -1,29 +1,24 @@
-"""The plugin in projects of their own, and the examples of the manual."""
+"""The plugin in projects of their own, beside other plugins."""
 
-import os
-import re
-import shlex
-import subprocess
-import sys
-import textwrap
-from pathlib import Path
-
+import coverage
 import pytest
+
+from tests.simulation.applications.running import pytest_in
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[3]
-
 PROJECT = """
 import pytest
+from pathlib import Path
+from unittest import mock
 
-events = []
+runs = []
 
 @pytest.fixture
-def seen():
-    events.append("set up")
-    yield []
-    events.append("torn down")
+def seen(request):
+    Path("lock").touch(exist_ok=False)
+    request.addfinalizer(Path("lock").unlink)
+    return []
 
 @pytest.fixture
 async def client(dynamo_simulation):
@@ -38,10 +33,13 @@ class TestInClass:
     def setup_method(self):
         self.unused = [True]
 
-    @pytest.mark.dynamo_faults(seeds=2, nodes=3, faults=["delay"])
-    async def test_each_run_has_new_fixtures(self, dynamo_simulation, client, seen):
+    @pytest.mark.dynamo_faults(seeds=2, pairs=0, nodes=3, faults=["delay"])
+    async def test_each_run_has_new_fixtures(self, dynamo_simulation, client, seen, tmp_path):
         assert self.unused.pop()
-        assert not seen and events.count("set up") == events.count("torn down") + 1
+        assert not seen and not runs and not any(tmp_path.iterdir())
+        assert not isinstance(Path.home, mock.Mock)
+        runs.append(mock.patch.object(Path, "home").start())
+        (tmp_path / "left").touch()
         seen.append(await dynamo_simulation.under_faults(client.bucket(self.name).get("k")))
 
 @pytest.mark.dynamo_faults(nodes=3, faults=["lose-replies"])
@@ -58,7 +56,16 @@ async def test_no_list(dynamo_simulation): ...
 @pytest.mark.dynamo_faults(nodes=3, faults=["ring"])
 async def test_small_ring(dynamo_simulation): ...
 
-def test_blocking(dynamo_simulation): ...
+def test_blocking(dynamo_simulation):
+    with dynamo_simulation.sync_client("n1") as client, dynamo_simulation.split("n1"):
+        client.bucket("b").put("k", b"v")
+
+async def test_skipped(dynamo_simulation):
+    pytest.skip("not today")
+
+@pytest.mark.xfail(raises=KeyError, strict=True)
+async def test_expected(dynamo_simulation):
+    raise KeyError
 """
 
 LATER_TESTS = """
@@ -84,20 +91,6 @@ def test_collector():
 """
 
 
-def pytest_in(directory, *arguments, plugins=(), **variables):
-    """Its output. Only the named plugins are loaded besides this one."""
-    chosen = [word for name in ("chaos.pytest_plugin", *plugins) for word in ("-p", name)]
-    variables |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT), "COLUMNS": "120"}
-    done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", *chosen, *arguments],
-        cwd=directory,
-        env={**os.environ, **variables},
-        capture_output=True,
-        text=True,
-    )
-    return done.stdout + done.stderr
-
-
 @pytest.mark.parametrize(
     "options",
     [
@@ -109,14 +102,14 @@ def test_it_works_beside_other_plugins(tmp_path, options):
     (tmp_path / "test_project.py").write_text(PROJECT)
     plugins = ["pytest_asyncio.plugin", "xdist.plugin"]
     said = pytest_in(tmp_path, *options.split(), "--tb=short", plugins=plugins)
-    assert "5 failed, 1 passed" in said, said
+    assert "5 failed, 1 passed, 1 skipped, 1 xfailed" in said, said
     assert "2 seeds passed" in said
     assert 'async with dynamo_cluster.lose_replies("n1"):' in said
     assert said.count("printed once") == 1
     assert "no argument seed; did you mean seeds?" in said
     assert "faults of dynamo_faults is a list" in said
     assert "needs 4 nodes or more, not 3" in said
-    assert "must be `async def`" in said
+    assert "QuorumError" in said
     assert "chaos/" not in said
 
 
@@ -125,38 +118,171 @@ def test_later_tests_have_the_real_functions_and_a_working_collector(tmp_path):
     assert "3 passed" in (said := pytest_in(tmp_path)), said
 
 
-def test_the_examples_find_each_mistake_and_replay_it_in_another_process(tmp_path):
-    cache = ["-o", f"cache_dir={tmp_path}"]
-    said = pytest_in(ROOT, "docs/examples", "-k", "mistaken", *cache, PYTHONHASHSEED="1")
-    assert "3 failed" in said, said
-    assert said.count("The test fails under this fault (seed") == 3
+BRIEF = """
+import pytest
+from contextlib import suppress
+from dynamo import DynamoError
 
-    command = shlex.split(re.findall(r"^    pytest (.*)", said, re.M)[0])
-    replayed = pytest_in(ROOT, *command, *cache, PYTHONHASHSEED="2")
-    assert "1 failed" in replayed
-    assert "Its trace is the recorded one." in replayed
+brief = pytest.mark.dynamo_faults(nodes=3, faults=["lose-replies"], pairs=0, seeds=0)
 
-    missed = pytest_in(ROOT, command[0], "--dynamo-replay=0: kill n1 at 999 for 1s", *cache)
-    assert "the replay passed, in which 0 requests met a fault" in missed
+def put(cluster):
+    with cluster.sync_client("n1") as client, suppress(DynamoError):
+        client.bucket("b").put("k", b"v")
+        return True
+    return False
 
-    again = pytest_in(ROOT, command[0], *cache)
-    assert "as in the last session" in again
+async def put_async(cluster):
+    async with cluster.client("n1") as client:
+        with suppress(DynamoError):
+            await client.bucket("b").put("k", b"v")
+            return True
+    return False
+"""
+
+# Each has one test that passes, and one that fails under a lost reply.
+NEIGHBOURS = {
+    "anyio": """
+pytestmark = [brief, pytest.mark.anyio]
+
+@pytest.fixture(scope="module")
+def anyio_backend():
+    return "asyncio"
+
+@pytest.mark.parametrize("is_strict", [False, True])
+async def test_it(dynamo_simulation, is_strict):
+    assert await dynamo_simulation.under_faults(put_async(dynamo_simulation)) >= is_strict
+""",
+    "subtests": """
+@brief
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_it(dynamo_simulation, subtests, is_strict):
+    is_stored = dynamo_simulation.under_faults(lambda: put(dynamo_simulation))
+    with subtests.test("stored"):
+        assert is_stored >= is_strict
+""",
+    "unittest": """
+import unittest
+
+@brief
+class Tests(unittest.TestCase):
+    @pytest.fixture(autouse=True)
+    def keep(self, dynamo_simulation):
+        self.cluster = dynamo_simulation
+
+    def setUp(self):
+        self.is_stored = self.cluster.under_faults(lambda: put(self.cluster))
+
+    def test_lenient(self):
+        self.assertIn(self.is_stored, (True, False))
+
+    def test_strict(self):
+        self.assertTrue(self.is_stored)
+""",
+    "hypothesis": """
+from hypothesis import given, settings, strategies
+
+@brief
+@pytest.mark.parametrize("is_strict", [False, True])
+@settings(max_examples=3, database=None, derandomize=True)
+@given(is_checked=strategies.booleans())
+async def test_it(dynamo_simulation, is_strict, is_checked):
+    is_stored = await dynamo_simulation.under_faults(put_async(dynamo_simulation))
+    assert is_stored >= (is_strict and is_checked)
+""",
+    "freezegun": """
+import datetime, freezegun
+
+@pytest.fixture(autouse=True)
+def frozen():
+    with freezegun.freeze_time("2020-02-02"):
+        yield
+
+@brief
+@pytest.mark.parametrize("is_strict", [False, True])
+async def test_it(dynamo_simulation, is_strict):
+    assert datetime.date.today().year == 2020
+    assert await dynamo_simulation.under_faults(put_async(dynamo_simulation)) >= is_strict
+""",
+    "proxy": """
+import httpx, os
+
+os.environ["http_proxy"] = "http://proxy.invalid"
+
+@brief
+@pytest.mark.parametrize("is_strict", [False, True])
+async def test_it(dynamo_simulation, is_strict):
+    async with httpx.AsyncClient() as http:
+        assert (await http.get(dynamo_simulation.url("n1") + "/ping")).is_success
+    assert await dynamo_simulation.under_faults(put_async(dynamo_simulation)) >= is_strict
+""",
+    "a thread of a wider fixture": """
+from concurrent.futures import ThreadPoolExecutor
+
+@pytest.fixture(scope="session")
+def pool():
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(int).result()
+        yield pool
+
+@brief
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_it(dynamo_simulation, pool, is_strict):
+    work = lambda: pool.submit(put, dynamo_simulation).result()
+    assert dynamo_simulation.under_faults(work) >= is_strict
+""",
+    "a thread under a fault only": """
+import asyncio
+
+@brief
+@pytest.mark.parametrize("is_strict", [False, True])
+async def test_it(dynamo_simulation, is_strict):
+    if not await dynamo_simulation.under_faults(put_async(dynamo_simulation)):
+        assert await asyncio.to_thread(lambda: not is_strict)
+""",
+}
 
 
-def test_the_first_test_of_the_manual_fails_and_its_mend_passes(tmp_path):
-    manual = (ROOT / "docs/learn/your-tests.md").read_text()
-    test, mend, *_ = re.findall(r"```python\n(.*?)```", manual, re.S)
-    (tmp_path / "test_cart.py").write_text(test)
-    mended = re.sub(r" *carts = .*\n", textwrap.indent(mend, " " * 8), test)
-    (tmp_path / "test_mended.py").write_text(mended)
-    said = pytest_in(tmp_path, "--dynamo-seeds=5")
+@pytest.mark.parametrize("name", NEIGHBOURS)
+def test_a_search_passes_and_finds_beside(tmp_path, name):
+    (tmp_path / "test_it.py").write_text(BRIEF + NEIGHBOURS[name])
+    said = pytest_in(tmp_path, plugins=["anyio.pytest_plugin", "_hypothesis_pytestplugin"])
     assert "1 failed, 1 passed" in said, said
-    assert re.findall(r"async with dynamo_cluster.*", manual)[0] in said
+    assert "every single fault at 1 request" in said
+    assert "--dynamo-replay='0: lose-replies n1 at 1" in said
+    is_on_real_time = name not in ("anyio", "hypothesis", "proxy")
+    assert ("3 of 3 replays failed" in " ".join(said.split())) == is_on_real_time, said
 
 
-@pytest.mark.parametrize("seeds", [5, pytest.param(100, marks=pytest.mark.thorough)])
-def test_the_mended_examples_pass(seeds):
-    said = pytest_in(
-        ROOT, "docs/examples", "-k", "mended", f"--dynamo-seeds={seeds}", "-pno:cacheprovider"
+def test_coverage_has_the_lines_that_run_only_under_a_fault(tmp_path):
+    test = """
+@brief
+def test_it(dynamo_simulation):
+    if not dynamo_simulation.under_faults(lambda: put(dynamo_simulation)):
+        print("only under a fault")
+"""
+    (tmp_path / "test_it.py").write_text(BRIEF + test)
+    said = pytest_in(tmp_path, python_options=["-m", "coverage", "run", "--include=test_it.py"])
+    assert "1 passed" in said, said
+    measured = coverage.CoverageData(tmp_path / ".coverage")
+    measured.read()
+    assert (BRIEF + test).count("\n") in measured.lines(str(tmp_path / "test_it.py"))
+
+
+@pytest.mark.parametrize("prefix", ["", "async "])
+def test_the_debugger_opens_in_the_failing_run(tmp_path, prefix):
+    work = (
+        "await run(put_async(dynamo_simulation))"
+        if prefix
+        else "run(lambda: put(dynamo_simulation))"
     )
-    assert said.count(f"{seeds} seeds passed") == 3, said
+    test = f"""
+@brief
+{prefix}def test_it(dynamo_simulation):
+    run = dynamo_simulation.under_faults
+    is_stored = {work}
+    assert is_stored
+"""
+    (tmp_path / "test_it.py").write_text(BRIEF + test)
+    said = pytest_in(tmp_path, "--pdb", typed="p ['local', is_stored]\nc\n")
+    assert "['local', False]" in said, said
+    assert "1 failed" in said

@@ -114,7 +114,7 @@ from . import helpers
 def seen():
     return []
 
-@pytest.mark.dynamo_faults(seeds=2, nodes=3, faults=["delay"])
+@pytest.mark.dynamo_faults(seeds=2, pairs=0, nodes=3, faults=["delay"])
 async def test_each_run_has_new_fixtures(dynamo_simulation, seen):
     assert not seen
     async with dynamo_simulation.client("n1") as client:

@@ -10,30 +10,13 @@ import redis.asyncio as redis
 
 from chaos.clusters.simulated import SimulatedCluster
 from chaos.errors import SettingError
-from chaos.testing.search.cases import parse_replay
+from chaos.testing.runs.failures import Hang
+from chaos.testing.runs.stage import NeedsRealPorts
 from chaos.testing.search.report import WHY_RUNS_DIFFER, format_failure
-from chaos.testing.search.running import Hang, run_once
-from chaos.testing.search.search import Search, SearchSettings
 from dynamo import TEXT, DynamoError, QuorumError, SyncClient
+from tests.simulation.applications.running import case_of, passes, run, search_of
 
 pytestmark = pytest.mark.slow
-
-
-def run(test, faults="", timeout_s=60):
-    return run_once(test, parse_replay(f"0: {faults}")[0], nodes=5, timeout_s=timeout_s)
-
-
-def passes(test, faults=""):
-    if (done := run(test, faults)).error:
-        raise done.error
-    return done
-
-
-def search_of(test, **settings):
-    return Search(
-        lambda case, timeout_s: run_once(test, case, nodes=3, timeout_s=timeout_s),
-        SearchSettings(nodes=3, **settings),
-    )
 
 
 def test_verbs_begin_and_end_faults():
@@ -139,16 +122,78 @@ def test_a_test_that_hangs_fails_where_it_waits():
 
     done = run(test, timeout_s=2)
     assert isinstance(done.error, Hang)
-    assert done.place[-1] == f"test_search.py:{wait.__code__.co_firstlineno + 1}"
+    assert done.outcome.signature[-1] == f"test_search.py:{wait.__code__.co_firstlineno + 1}"
 
 
-def test_a_blocking_client_is_sent_to_real_nodes_even_if_its_error_is_swallowed():
+def test_a_blocking_client_is_sent_to_real_ports_even_if_its_error_is_swallowed():
     async def test(cluster):
         with suppress(Exception), SyncClient([cluster.url("n1")]) as client:
             client.bucket("b").get("k")
 
-    with pytest.raises(SettingError, match=r"test_search.py:\d+ needs a thread.*dynamo_cluster"):
+    with pytest.raises(NeedsRealPorts, match=r"test_search.py:\d+ needs a thread"):
         run(test)
+
+
+def test_an_error_of_one_coroutine_ends_the_others():
+    ended = []
+
+    async def wait():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ended.append("waiter")
+
+    async def fail():
+        raise ValueError
+
+    async def test(cluster):
+        with pytest.raises(ValueError):
+            await cluster.under_faults(wait(), fail())
+        assert ended == ["waiter"]
+
+    passes(test)
+
+
+def test_a_task_that_is_left_running_ends_while_the_nodes_still_answer():
+    kept, answers = [], []
+
+    async def test(cluster):
+        async def leave():
+            async with redis.from_url(cluster.redis_url("n1")) as store:
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    answers.append(await store.set("gone", 1))
+
+        kept.append(asyncio.create_task(leave()))
+        await asyncio.sleep(0.1)
+
+    passes(test)
+    assert answers == [True]
+
+
+def test_a_connection_that_is_reset_before_a_paused_node_accepts_it_is_no_error(caplog):
+    async def test(cluster):
+        await cluster.pause("n1")
+        _, writer = await asyncio.open_connection("n1", 8098)
+        resumed = cluster.start("n1")
+        await asyncio.sleep(0)
+        writer.transport.reset()
+        await resumed
+
+    passes(test)
+    assert not caplog.records
+
+
+def test_fixed_ports_lead_to_the_nodes_on_virtual_time():
+    async def test(cluster):
+        assert cluster.redis_url("n2") == "redis://127.0.0.1:10099"
+        async with redis.from_url("redis://localhost:10099") as store:
+            await cluster.under_faults(store.set("k", 1))
+
+    done = passes(test, base_port=8098)
+    assert done.is_exact
+    assert [one.node for one in done.work] == ["n2"]
 
 
 def test_work_without_a_request_is_no_pass():
@@ -156,7 +201,7 @@ def test_work_without_a_request_is_no_pass():
         await cluster.under_faults(asyncio.sleep(1))
 
     with pytest.raises(SettingError, match="no request"):
-        search_of(test).first_failure()
+        search_of(test).find_failure()
 
 
 def test_work_whose_requests_are_all_invalid_is_no_pass():
@@ -166,7 +211,7 @@ def test_work_whose_requests_are_all_invalid_is_no_pass():
                 await cluster.under_faults(client.bucket("b").put("k", b"v", w=7))
 
     with pytest.raises(SettingError, match=r"even without a fault.*PUT b/k\?w=7 v -> 400"):
-        search_of(test, seeds=1).first_failure()
+        search_of(test, seeds=1).find_failure()
 
 
 def test_work_that_is_not_awaited_is_no_pass():
@@ -192,7 +237,9 @@ def test_an_error_that_nobody_retrieves_fails_the_run(where):
         if where == "awaited task":
             await asyncio.gather(*kept, return_exceptions=True)
 
-    assert run(test).place[:1] == (() if where == "awaited task" else ("ZeroDivisionError",))
+    assert run(test).outcome.signature[:1] == (
+        () if where == "awaited task" else ("ZeroDivisionError",)
+    )
 
 
 def test_nodes_that_do_not_recover_are_not_blamed_on_the_application(monkeypatch):
@@ -206,8 +253,10 @@ def test_nodes_that_do_not_recover_are_not_blamed_on_the_application(monkeypatch
             await cluster.under_faults(client.bucket("b").get("k"))
 
     search = search_of(test, timeout_s=1)
-    finding = search.shrink_failure(search.first_failure())
-    assert "a bug of the store" in " ".join(format_failure(finding, search.tally, "test").split())
+    finding = search.shrink_failure(search.find_failure())
+    assert "a bug of the store" in " ".join(
+        format_failure(finding, search.coverage, "test").split()
+    )
 
 
 def test_seeds_whose_faults_meet_no_request_are_no_pass():
@@ -220,8 +269,8 @@ def test_seeds_whose_faults_meet_no_request_are_no_pass():
                 client.bucket("b").get("k") if is_first else asyncio.sleep(0)
             )
 
-    with pytest.raises(SettingError, match="no request met a fault"):
-        search_of(test, seeds=1).first_failure()
+    with pytest.raises(SettingError, match="seeds affected no request"):
+        search_of(test, seeds=1, faults=["kill"]).find_failure()
 
 
 def test_a_shrunk_run_fails_at_the_same_place():
@@ -241,12 +290,12 @@ def test_a_shrunk_run_fails_at_the_same_place():
         assert failures != 2
 
     search = search_of(test)
-    case, _ = parse_replay("0: lose-replies n1,n2 at 1 for 0.05s")
+    case = case_of("lose-replies n1,n2 at 1 for 0.05s")
     failed = search.run(case)
     finding = search.shrink_failure(failed)
-    assert finding.run.place == failed.place
+    assert finding.run.outcome.signature == failed.outcome.signature
     assert finding.run.case.faults[0].fault.nodes == ("n1", "n2")
-    assert finding.repeats
+    assert finding.equal_replays == finding.replays == 1
 
 
 def test_state_that_a_test_keeps_between_runs_is_not_blamed_on_a_fault():
@@ -259,9 +308,9 @@ def test_state_that_a_test_keeps_between_runs_is_not_blamed_on_a_fault():
         assert next(runs) == 0
 
     search = search_of(test)
-    finding = search.shrink_failure(search.first_failure())
+    finding = search.shrink_failure(search.find_failure())
     assert not finding.run.case.faults
-    assert WHY_RUNS_DIFFER in " ".join(format_failure(finding, search.tally, "test").split())
+    assert WHY_RUNS_DIFFER in " ".join(format_failure(finding, search.coverage, "test").split())
 
 
 def test_disks_become_full_slow_and_empty():
@@ -312,7 +361,7 @@ def test_a_node_that_loses_its_disk_in_a_split_joins_after_the_heal(words):
 
 
 @pytest.mark.parametrize("kind", ["fill-disk", "slow-disk", "wipe", "old-disk", "power-cut"])
-def test_a_search_draws_the_faults_of_disks_that_it_is_asked_for(kind):
+def test_a_search_tries_the_faults_of_disks_that_it_is_asked_for(kind):
     async def test(cluster):
         async with cluster.client("n1") as client:
 
@@ -321,8 +370,8 @@ def test_a_search_draws_the_faults_of_disks_that_it_is_asked_for(kind):
                     await client.bucket("notes").put("a", b"x")
 
             await cluster.under_faults(work())
-            assert not cluster._timeline.intervals
+            assert not cluster._injector.record_run().spans
 
-    failed = search_of(test, faults=[kind], seeds=1).first_failure()
+    failed = search_of(test, faults=[kind]).find_failure()
     assert [one.fault.kind for one in failed.case.faults] == [kind]
     assert isinstance(failed.error, AssertionError)

@@ -5,10 +5,10 @@ import pytest
 from chaos.errors import SettingError
 from chaos.faults.fault import Fault
 from chaos.faults.kinds import KINDS
-from chaos.faults.shrinking import shrink
 from chaos.simulation.requests import SeenRequest
-from chaos.testing.search.cases import Case, FaultInterval, parse_replay
+from chaos.testing.runs.cases import Case, FaultInterval, parse_replay
 from chaos.testing.search.drawing import draw_case
+from chaos.testing.search.shrinking import shrink
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 
@@ -23,7 +23,7 @@ WORK = [request("n1" if at % 4 < 2 else "n3", at, is_write=at % 2 == 1) for at i
 
 
 def case(text):
-    return parse_replay(f"0: {text}")[0].faults
+    return parse_replay(f"0: {text}", NODES)[0].faults
 
 
 @pytest.mark.parametrize("nodes", [NODES[:4], NODES])
@@ -31,7 +31,7 @@ def test_every_drawn_case_can_be_made_and_replayed(nodes):
     cases = [draw_case(seed, WORK, nodes, KINDS) for seed in range(200)]
     assert {fault.fault.kind for one in cases for fault in one.faults} == {*KINDS}
     for one in cases:
-        assert parse_replay(f"{one} #00ff") == (one, "00ff")
+        assert parse_replay(f"{one} #00ff", nodes) == (one, "00ff")
         assert all(fault.fault.resolve_nodes(nodes) == fault.fault for fault in one.faults)
 
 
@@ -56,6 +56,13 @@ def test_shrinking_keeps_only_what_the_failure_needs():
 
     drawn = case("pause n1 at 1 for 5s; kill n2,n3,n4 at 4 for 8s; clock n5 +30 at 6 for 2s")
     assert shrink(drawn, fails) == case("kill n2 at 4 for 0.5s")
+
+
+def test_shrinking_on_real_time_keeps_the_durations():
+    drawn = case("pause-caller at 1 for 15s; kill n2,n3 at 4 for 8s")
+    assert shrink(drawn, lambda one: len(one) == 2, times=False) == case(
+        "pause-caller at 1 for 15s; kill n3 at 4 for 8s"
+    )
 
 
 def test_shrinking_keeps_two_faults_that_only_fail_together():
@@ -84,12 +91,16 @@ def test_a_request_meets_a_fault_of_its_time_and_its_nodes(fault, sent_s, meets)
 
 
 @pytest.mark.parametrize(
-    "text", ["", "3", "x: kill n1 at 1 for 1s", "3: kill n1", "3: kil n1 at 1 for 1s"]
+    "text",
+    [
+        *("", "3", "x: kill n1 at 1 for 1s", "3: kill n1", "3: kil n1 at 1 for 1s"),
+        *("3: kill n9 at 1", "3: kill n1 at 0", "3: kill-caller at 0", "3: pause-caller at 1"),
+    ],
 )
 def test_a_wrong_replay_is_refused(text):
     with pytest.raises(SettingError):
-        parse_replay(text)
+        parse_replay(text, NODES)
 
 
 def test_a_run_without_faults_can_be_replayed():
-    assert parse_replay(f"{Case(7)} #ab") == (Case(7), "ab")
+    assert parse_replay(f"{Case(7)} #ab", NODES) == (Case(7), "ab")

@@ -8,14 +8,14 @@ from dynamo import JSON
 from dynamo.errors import BadRequest
 
 
-class MendedShop(Shop):
+class FixedShop(Shop):
     """Replaces only what was wrong."""
 
     async def set_up(self) -> None:
         await self.keep_both_carts()
         await self.make_users_consistent()
 
-    # Mend 1: the bucket keeps both carts as siblings, and a read merges them. That is enough for a
+    # Fix 1: the bucket keeps both carts as siblings, and a read merges them. That is enough for a
     # cart to which items are only added. To remove items too, use a set.
 
     async def keep_both_carts(self) -> None:
@@ -24,7 +24,7 @@ class MendedShop(Shop):
             "carts", codec=JSON, resolve=lambda carts: sorted(set().union(*carts))
         )
 
-    # Mend 2: in a consistent bucket, a majority of a key's primaries puts its requests in order.
+    # Fix 2: in a consistent bucket, a majority of a key's primaries puts its requests in order.
     # The price is that the side of a split with fewer primaries answers 503.
 
     async def make_users_consistent(self) -> None:
@@ -33,7 +33,7 @@ class MendedShop(Shop):
         await self.client.activate_bucket_type("accounts")
         self.users = self.client.bucket("users", bucket_type="accounts", codec=JSON)
 
-    # Mend 3: a payment is stored under its order, so a retry changes nothing.
+    # Fix 3: a payment is stored under its order, so a retry changes nothing.
 
     async def record_payment(self, order: str, cents: int) -> None:
         await self.redis.hset("payments", order, cents)

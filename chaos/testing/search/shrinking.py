@@ -7,19 +7,22 @@ from functools import cache
 from itertools import combinations
 
 from chaos.faults.fault import Fault
-from chaos.faults.schedule import DURATIONS_S, ScheduledFault
+from chaos.testing.runs.cases import DURATIONS_S, CallerFault, PlacedFault
 
-Schedule = tuple[ScheduledFault, ...]
+Schedule = tuple[PlacedFault, ...]
 
 
-def shrink(faults: Schedule, fails: Callable[[Schedule], bool]) -> Schedule:
-    """The simplest schedule found for which `fails` is true, which is called once per candidate."""
+def shrink(faults: Schedule, fails: Callable[[Schedule], bool], *, times: bool = True) -> Schedule:
+    """The simplest schedule found for which `fails` is true, which is called once per candidate.
+
+    Without `times`, the faults keep their durations.
+    """
     original = faults
     holds = cache(lambda candidate: candidate == original or fails(candidate))
     for simpler in (_with_fewer_faults, _with_fewer_nodes):
         while (found := next(filter(holds, simpler(faults)), None)) is not None:
             faults = found
-    for index in range(len(faults)):
+    for index in range(len(faults) * times):
         shorter = [
             _with(faults, index, replace(faults[index], lasts_s=lasts_s))
             for lasts_s in DURATIONS_S
@@ -36,7 +39,7 @@ def _with_fewer_faults(faults: Schedule) -> Iterator[Schedule]:
     # Without the other faults, a fault may hit different requests, or too few. So also try each
     # fault alone with the longest duration, beginning where any of the faults began, or before the
     # first request.
-    for fault in faults:
+    for fault in (one for one in faults if isinstance(one.fault, Fault)):
         for at in dict.fromkeys((*(one.at_request for one in faults), 0)):
             yield (replace(fault, at_request=at, lasts_s=DURATIONS_S[-1]),)
     yield from combinations(faults, len(faults) - 1)
@@ -48,7 +51,9 @@ def _with_fewer_nodes(faults: Schedule) -> Iterator[Schedule]:
             yield _with(faults, index, replace(each, fault=smaller))
 
 
-def _smaller_faults(fault: Fault) -> Iterator[Fault]:
+def _smaller_faults(fault: Fault | CallerFault) -> Iterator[Fault]:
+    if isinstance(fault, CallerFault):
+        return
     shrinkable = {"split": 1, "ring": 0}.get(fault.kind)  # a split's second side takes the rest
     for index, group in enumerate(fault.groups[:shrinkable]):
         for node in group if len(group) > 1 else ():
@@ -59,5 +64,5 @@ def _smaller_faults(fault: Fault) -> Iterator[Fault]:
             yield replace(fault, groups=tuple(groups))
 
 
-def _with(faults: Schedule, index: int, fault: ScheduledFault) -> Schedule:
+def _with(faults: Schedule, index: int, fault: PlacedFault) -> Schedule:
     return (*faults[:index], fault, *faults[index + 1 :])

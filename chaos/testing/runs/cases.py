@@ -1,0 +1,207 @@
+"""The input of one run of a simulated test (`Case`), and its result (`Run`). No IO.
+
+A fault is placed by request number and not by time, since a test that never sleeps ends within
+milliseconds.
+"""
+
+import enum
+import math
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from chaos.errors import SettingError
+from chaos.faults.fault import Fault
+from chaos.simulation.requests import SeenRequest
+
+SEEDS_PER_BASELINE: Final = 20
+"""How many consecutive seeds use the same simulation seed. They differ only in their faults, and
+share the network's timing, the test's randomness, and one baseline run without faults."""
+
+DURATIONS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 3.0, 5.0, 8.0, 15.0)
+"""The durations that a search draws, and shrinks to."""
+
+_REPLAY_PATTERN: Final = re.compile(r"(\d{1,18}):([^#]*)(?:#([0-9a-f]+))?")
+_PLACED_FAULT_PATTERN: Final = re.compile(r"(.+) at (\d{1,9})(?: for (\d{1,9}(?:\.\d+)?)s)?")
+
+
+class CallerFault(enum.StrEnum):
+    """A fault on the application's side of one request. It needs a search, unlike a `Fault`."""
+
+    LOSE_REQUEST = "lose-request"
+    PAUSE = "pause-caller"
+    KILL = "kill-caller"
+
+    @property
+    def kind(self) -> str:
+        """As `Fault.kind`."""
+        return self.value
+
+    @property
+    def sentence(self) -> str:
+        """As `Fault.sentence`."""
+        return {
+            CallerFault.LOSE_REQUEST: "the connection is reset before the node gets the request",
+            CallerFault.PAUSE: "the caller is paused just before it sends the request",
+            CallerFault.KILL: "the caller is killed just after it has sent the request",
+        }[self]
+
+
+@dataclass(frozen=True, slots=True)
+class PlacedFault:
+    """A fault, with its place in the work. It ends at the latest when `under_faults` returns.
+
+    Attributes:
+        at_request: the request that it begins with, counted from 1. With 0 it begins before the
+            first, and `lasts_s` counts from when the nodes have noticed it.
+        lasts_s: with 0, it ends with that request.
+    """
+
+    fault: Fault | CallerFault
+    at_request: int
+    lasts_s: float = 0.0
+
+    def __str__(self) -> str:
+        return f"{self.fault} at {self.at_request}" + f" for {self.lasts_s:g}s" * bool(self.lasts_s)
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """The seed and the faults, which together determine one run of a test."""
+
+    seed: int
+    faults: tuple[PlacedFault, ...] = ()
+
+    @property
+    def cluster_seed(self) -> int:
+        """The seed of the simulated cluster, which `SEEDS_PER_BASELINE` cases share."""
+        return self.seed // SEEDS_PER_BASELINE
+
+    def __str__(self) -> str:
+        return f"{self.seed}: {'; '.join(map(str, self.faults))}".rstrip()
+
+
+def parse_replay(text: str, nodes: Sequence[str]) -> tuple[Case, str]:
+    """Parse a replay string into its case and its trace digest. Raises `SettingError`."""
+    whole = _REPLAY_PATTERN.fullmatch(text.strip())
+    parts = whole[2].split(";") if whole and whole[2].strip() else []
+    found = [one for part in parts if (one := _PLACED_FAULT_PATTERN.fullmatch(part.strip()))]
+    if whole is None or len(found) < len(parts):
+        raise SettingError(f"{text!r:.80} is not a run such as '3: kill n1 at 2 for 5s'")
+    faults = (_parse_placed_fault(one[1], int(one[2]), float(one[3] or 0), nodes) for one in found)
+    return Case(int(whole[1]), tuple(faults)), whole[3] or ""
+
+
+def _parse_placed_fault(words: str, at: int, lasts_s: float, nodes: Sequence[str]) -> PlacedFault:
+    if words in [*CallerFault]:
+        if not at or bool(lasts_s) != (words == CallerFault.PAUSE):
+            duration = " for 5s" * (words == CallerFault.PAUSE)
+            raise SettingError(f"write this fault as '{words} at 1{duration}'")
+        return PlacedFault(CallerFault(words), at, lasts_s)
+    (fault := Fault.parse(words)).resolve_nodes(nodes)
+    if not at and not lasts_s:
+        raise SettingError(f"a fault before the work needs a duration, as in '{fault} at 0 for 5s'")
+    return PlacedFault(fault, at, lasts_s)
+
+
+@dataclass(slots=True)
+class FaultInterval:
+    """The time during which a fault was active.
+
+    Attributes:
+        placed: its place in the case; None if the test itself injected it.
+        connection: that of the request at which it began.
+        line: the application's line that sent that request; "" if it is not known.
+    """
+
+    fault: Fault | CallerFault
+    from_s: float
+    until_s: float = math.inf
+    placed: PlacedFault | None = None
+    connection: int = 0
+    line: str = ""
+
+    def affects_request(self, request: SeenRequest) -> bool:
+        """Whether the request overlapped the fault in time, and needed an affected node or link."""
+        if isinstance(self.fault, CallerFault):
+            return (request.connection, request.sent_s) == (self.connection, self.from_s)
+        if request.sent_s >= self.until_s or (request.ended_s or math.inf) <= self.from_s:
+            return False
+        if self.fault.kind == "lose-replies":
+            return request.node in self.fault.nodes
+        if not request.primaries and request.is_answered:
+            return True  # its primaries are unknown, so it may have needed any node
+        needed = {request.node, request.beside, *request.primaries}
+        touched = sum(not needed.isdisjoint(group) for group in self.fault.groups)
+        return touched >= min(len(self.fault.groups), 2)
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """How a run of a test has ended. It can be sent to another process.
+
+    Attributes:
+        error: what the test raised, without its traceback.
+        signature: the error's type and the application's lines in its traceback. Two runs with
+            equal signatures count as the same failure.
+        display: what the test's runner needs to show the failure, such as its output.
+    """
+
+    error: BaseException | None = None
+    signature: tuple[str, ...] = ()
+    display: object = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Run:
+    """The result of one run of a test. All times but `real_s` are virtual.
+
+    Attributes:
+        requests: all requests of the test, in the order in which they were sent.
+        work: the requests that were sent inside `under_faults`; `at_request` counts these.
+        work_intervals_s: for each call of `under_faults`, when its work began and ended.
+        recoveries: for each recovery from faults, when it ended and how many hints were delivered.
+        digest: a hash of all network traffic and its timing, up to the end of the test; "" if the
+            application ran on real time, so that no two traces are equal.
+    """
+
+    case: Case
+    began_s: float = 0.0
+    ended_s: float = 0.0
+    real_s: float = 0.0
+    requests: Sequence[SeenRequest] = ()
+    work: Sequence[SeenRequest] = ()
+    work_intervals_s: Sequence[tuple[float, float]] = ()
+    spans: Sequence[FaultInterval] = ()
+    recoveries: Sequence[tuple[float, int]] = ()
+    digest: str = ""
+    outcome: Outcome = Outcome()
+
+    @property
+    def error(self) -> BaseException | None:
+        """What the test raised."""
+        return self.outcome.error
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the application ran on virtual time, so that its case decides everything."""
+        return bool(self.digest)
+
+    @property
+    def has_begun_all_faults(self) -> bool:
+        """False if the work ended before the request of one of the case's faults."""
+        return {*self.case.faults} <= {span.placed for span in self.spans}
+
+    @property
+    def replay_string(self) -> str:
+        """The text that repeats this run; see `parse_replay`."""
+        return f"{self.case} #{self.digest}".removesuffix(" #")
+
+    def is_affected(self, request: SeenRequest) -> bool:
+        """Whether a fault may have affected the request; see `FaultInterval.affects_request`."""
+        return any(span.affects_request(request) for span in self.spans)
+
+    @property
+    def affected_requests(self) -> list[SeenRequest]:
+        return [*filter(self.is_affected, self.requests)]

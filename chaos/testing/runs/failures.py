@@ -1,0 +1,86 @@
+"""Finds the application's own lines in stacks and tracebacks, and sends errors across a fork."""
+
+import asyncio
+import pickle
+import sysconfig
+import traceback
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import takewhile
+from pathlib import Path
+from types import FrameType
+from typing import Final
+
+import dynamo
+from chaos.testing.runs.cases import Outcome
+
+_LIBRARIES: Final = (
+    f"{Path(__file__).parents[2]}/",  # `chaos.__file__` may be in a project's package of that name
+    f"{Path(dynamo.__file__).parent}/",
+    sysconfig.get_path("stdlib"),
+    sysconfig.get_path("scripts"),
+    "<",
+)
+
+_LOOP_CODE: Final = asyncio.BaseEventLoop.run_forever.__code__
+
+
+class Hang(BaseException):
+    """The test did not end in time. No `Exception`, since a loop of retries would swallow that."""
+
+
+class Crash(Exception):
+    """The process of the test ended before the test did."""
+
+
+def is_of_application(file: str) -> bool:
+    """Whether a file belongs to the application or its test, and not to a library."""
+    is_installed = not {"site-packages", "dist-packages"}.isdisjoint(Path(file).parts)
+    return not is_installed and not file.startswith(_LIBRARIES)
+
+
+def find_innermost_line(frames: Iterable[FrameType]) -> str:
+    """The first of these frames that is the application's, as `shop.py:12`; "" if none is."""
+    own = (frame for frame in frames if is_of_application(frame.f_code.co_filename))
+    return next((f"{Path(one.f_code.co_filename).name}:{one.f_lineno}" for one in own), "")
+
+
+def walk_stack(frame: FrameType) -> Iterator[FrameType]:
+    """A frame and its callers, up to the event loop if one runs it."""
+    frames = (one for one, _ in traceback.walk_stack(frame))
+    return takewhile(lambda one: one.f_code is not _LOOP_CODE, frames)
+
+
+def walk_coroutine(coroutine: object) -> list[FrameType]:
+    """The frames in which a coroutine waits, the innermost first."""
+    frames: list[FrameType] = []
+    while frame := getattr(coroutine, "cr_frame", None):
+        frames.insert(0, frame)
+        coroutine = getattr(coroutine, "cr_await", None)
+    return frames
+
+
+def sign_failure(error: BaseException) -> tuple[str, ...]:
+    """The `Outcome.signature` of an error."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    places = ((one.f_code.co_filename, at) for one, at in traceback.walk_tb(error.__traceback__))
+    lines = (f"{Path(file).name}:{at}" for file, at in places if is_of_application(file))
+    return type(error).__name__, *lines
+
+
+def describe_failure(error: BaseException) -> Outcome:
+    """The outcome of a test that has raised this."""
+    return Outcome(make_portable(error), sign_failure(error))
+
+
+def make_portable(error: BaseException) -> BaseException:
+    """An error that pickle can carry: this one, or one of its nearest built-in type."""
+    with suppress(Exception):
+        if str(pickle.loads(pickle.dumps(error))) == str(error):
+            return error
+    for base in type(error).__mro__:
+        with suppress(Exception):
+            if base.__module__ == "builtins" and pickle.dumps(stand_in := base(str(error))):
+                return stand_in  # type: ignore[no-any-return]
+    return BaseException(type(error).__name__)

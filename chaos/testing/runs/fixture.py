@@ -1,0 +1,190 @@
+"""The value of the fixture `dynamo_simulation`: methods that inject faults, and `under_faults`."""
+
+import inspect
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from contextlib import AbstractContextManager
+from itertools import count
+from typing import Any, Final
+
+from chaos.errors import SettingError
+from chaos.faults.fault import Fault, parse_groups
+from chaos.faults.methods import FaultMethods
+from chaos.testing.runs.injector import FaultInjector, Wait
+from dynamo.client.client import Client
+from dynamo.client.sync_client import SyncClient
+from dynamo.credentials import NO_LOGIN
+
+Order = Callable[..., Wait | None]
+"""A method of `FaultInjector`."""
+
+_USAGE: Final = (
+    "under_faults takes coroutines, as in `await under_faults(shop())`, or plain functions, as in"
+    " `under_faults(shop)`"
+)
+
+
+class SimulatedFault:
+    """An active fault. `await` waits until the nodes have noticed it; a block also ends it."""
+
+    def __init__(self, fixture: "SimulationFixture", fault: Fault, key: int) -> None:
+        self._fixture, self._key = fixture, key
+        self._noticed = fixture.send_order(FaultInjector.begin_fault, fault, key)
+
+    def __await__(self) -> Generator[Any, None, None]:
+        return self._noticed.__await__()
+
+    async def __aenter__(self) -> None:
+        await self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._fixture.send_order(FaultInjector.end_fault, self._key)
+
+    def __enter__(self) -> None:
+        self._fixture.require_blocking("a blocking `with`")
+
+    def __exit__(self, *_: object) -> None:
+        self._fixture.send_order(FaultInjector.end_fault, self._key)
+
+
+class SimulationFixture(FaultMethods[SimulatedFault]):
+    """The simulated nodes n1, n2, ... A group of nodes is one string, such as "n1,n2".
+
+    Several faults can be active at once. A fault that is used in `with` or `async with` ends when
+    the block exits. In an async test, await the methods that change faults.
+    """
+
+    def __init__(self, nodes: Sequence[str]) -> None:
+        self.nodes: list[str] = list(nodes)
+        self._next_key = count(1).__next__
+        self._calls: list[Coroutine[Any, Any, Any]] = []
+
+    def __repr__(self) -> str:
+        return f"<{len(self.nodes)} simulated nodes>"
+
+    @abstractmethod
+    def url(self, node: str) -> str:
+        """The HTTP address of a node."""
+
+    @abstractmethod
+    def redis_url(self, node: str) -> str:
+        """The address of a node for Redis clients."""
+
+    def client(self, *nodes: str) -> Client:
+        """An asyncio client that knows only these nodes; by default all."""
+        return Client([self.url(node) for node in self._parse_nodes(*nodes)], **NO_LOGIN)
+
+    def sync_client(self, *nodes: str) -> SyncClient:
+        """A blocking client that knows only these nodes; by default all."""
+        self.require_blocking("a blocking client")
+        return SyncClient([self.url(node) for node in self._parse_nodes(*nodes)], **NO_LOGIN)
+
+    @abstractmethod
+    def beside(self, node: str) -> AbstractContextManager[None]:
+        """Put the clients that the block makes on this node's side of any split or cut.
+
+        They reach only the nodes that this node reaches. Take their addresses and open their
+        connections inside the block, or in tasks and servers that start there.
+        """
+
+    def under_faults(self, *work: Awaitable[Any] | Callable[[], Any]) -> Any:  # noqa: ANN401
+        """Run coroutines, or plain functions, side by side under the faults of this run.
+
+        Await it if you pass coroutines.
+
+        Returns:
+            The result of the work, or a list for several; once all faults have ended, the hints
+            are delivered and all replicas are equal. The result of a killed caller is None.
+        """
+        __tracebackhide__ = True
+        functions = [one for one in work if callable(one) and not inspect.iscoroutinefunction(one)]
+        if not work or len(functions) < len(work):
+            self._calls.append(self._await_under_faults(work))
+            return self._calls[-1]
+        self.require_blocking("a plain function as work")
+        self.send_order(FaultInjector.begin_work)
+        try:
+            results = self._call_functions(functions)
+        except BaseException:
+            self.send_order(FaultInjector.abandon_work)
+            raise
+        self.send_order(FaultInjector.end_work)
+        if any(map(inspect.iscoroutine, results)):
+            _close_coroutines(results)
+            raise SettingError(_USAGE)
+        return results if len(work) > 1 else results[0]
+
+    async def _await_under_faults(self, work: Sequence[Any]) -> Any:  # noqa: ANN401
+        __tracebackhide__ = True
+        try:
+            if not work or not all(map(inspect.isawaitable, work)):
+                raise SettingError(_USAGE)
+            await self.send_order(FaultInjector.begin_work)
+        except SettingError:
+            _close_coroutines(work)
+            raise
+        try:
+            results = await self._await_coroutines(work)
+        except BaseException:
+            self.send_order(FaultInjector.abandon_work)
+            raise
+        await self.send_order(FaultInjector.end_work)
+        return results if len(work) > 1 else results[0]
+
+    def require_awaited(self) -> None:
+        """Raises `SettingError` if a call of `under_faults` was never awaited."""
+        __tracebackhide__ = True
+        for call in self._calls:
+            if inspect.getcoroutinestate(call) == inspect.CORO_CREATED:
+                call.close()
+                raise SettingError(f"the work never ran; write `await` before it: {_USAGE}")
+
+    def fault(self, words: Fault | str) -> SimulatedFault:
+        """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
+        return SimulatedFault(self, Fault.parse(str(words)), self._next_key())
+
+    def heal(self, source: str = "", target: str = "") -> Awaitable[None]:
+        """End the faults between `source` and `target`, all faults of `source`, or by default all.
+
+        Killed and paused nodes stay so until `start`.
+        """
+        return self.send_order(FaultInjector.heal, source, target)
+
+    def start(self, nodes: str = "") -> Awaitable[None]:
+        """Restart or resume these nodes, or all."""
+        return self.send_order(FaultInjector.start, self._parse_nodes(nodes) if nodes else None)
+
+    def recover(self) -> Awaitable[None]:
+        """End all faults, start all nodes, and wait until all replicas are equal."""
+        return self.send_order(FaultInjector.recover)
+
+    # -- what virtual time and real ports do differently -----------------------------------------
+
+    @abstractmethod
+    def send_order(self, order: Order, *arguments: object) -> Awaitable[None]:
+        """Have the run's injector carry out one of its methods, whether that is awaited or not."""
+
+    @abstractmethod
+    def require_blocking(self, what: str) -> None:
+        """Move the test to real ports, unless it is there. `what` is the reason."""
+
+    @abstractmethod
+    def _call_functions(self, work: Sequence[Callable[[], Any]]) -> list[Any]: ...
+
+    @abstractmethod
+    async def _await_coroutines(self, work: Sequence[Awaitable[Any]]) -> list[Any]: ...
+
+    def _parse_nodes(self, *groups: str) -> list[str]:
+        return [node for group in parse_groups(groups, self.nodes) for node in group] or self.nodes
+
+    def _parse_node(self, node: str) -> str:
+        first, *more = self._parse_nodes(node)
+        if more:
+            raise SettingError(f"name one node here, not {node}")
+        return first
+
+
+def _close_coroutines(values: Sequence[object]) -> None:
+    for value in values:
+        if isinstance(value, Coroutine):
+            value.close()

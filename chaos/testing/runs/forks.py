@@ -1,0 +1,154 @@
+"""Runs a function in a copy of this process, so that nothing it changes in memory stays behind."""
+
+import ctypes
+import fcntl
+import os
+import select
+import signal
+import sys
+import time
+import traceback
+import warnings
+from collections.abc import Callable
+from contextlib import suppress
+from multiprocessing.connection import Connection, Pipe
+from typing import Final, Generic, NoReturn, Self, TypeVar
+
+from chaos.testing.runs.failures import Crash, Hang, make_portable
+from chaos.testing.runs.processes import kill_processes
+
+T = TypeVar("T")
+
+_HANG_SIGNAL: Final = signal.SIGUSR2
+_TEARDOWN_S_MAX: Final = 5.0
+"""How long an interrupted child may take to tear its fixtures down, before it is killed."""
+
+_PR_SET_CHILD_SUBREAPER: Final = 36  # sys/prctl.h
+
+
+def read_real_clock_s() -> float:
+    """A monotonic clock that neither the simulation nor freezegun replaces."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC)
+
+
+def is_readable(connection: Connection, within_s: float) -> bool:
+    """As `Connection.poll`, which never times out on a frozen clock."""
+    poller = select.poll()
+    poller.register(connection, select.POLLIN)
+    return bool(poller.poll(min(within_s, 1e6) * 1000))
+
+
+class Fork(Generic[T]):
+    """A child that calls a function. It and its descendants end with the block, or this process.
+
+    Attributes:
+        pid: the child's, which also leads a session of its own.
+    """
+
+    def __init__(self, work: Callable[[], T]) -> None:
+        self._results, sender = Pipe(duplex=False)
+        lifeline, self._lifeline = os.pipe()
+        self._is_busy = True
+        _flush_output()
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            self.pid = os.fork()  # it warns of any other thread, such as those of xdist
+        if not self.pid:
+            self._live_as_child(work, sender, lifeline)
+        sender.close()
+        os.close(lifeline)
+        self._exit_notice = os.pidfd_open(self.pid)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        try:
+            if self._is_busy:
+                os.kill(self.pid, signal.SIGINT)
+                self._has_ended_within(_TEARDOWN_S_MAX)
+        finally:
+            kill_processes([self.pid])
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(self.pid, signal.SIGKILL)  # those whose parent has crashed
+            os.waitpid(self.pid, 0)
+            os.close(self._lifeline)
+            os.close(self._exit_notice)
+            self._results.close()
+
+    def wait(self, timeout_s: float) -> T:
+        """What the function returns or raises. After the timeout, `Hang` is raised inside it.
+
+        Raises:
+            Hang: it does not react to that either.
+            Crash: the child has ended without a result.
+        """
+        if not self._has_ended_within(timeout_s):
+            os.kill(self.pid, _HANG_SIGNAL)
+            if not self._has_ended_within(_TEARDOWN_S_MAX):
+                self._is_busy = False
+                raise Hang(f"the test has not ended after {timeout_s:.0f} s of real time")
+        self._is_busy = False
+        try:
+            if not is_readable(self._results, 0):
+                raise EOFError
+            result, error = self._results.recv()
+        except (EOFError, OSError):
+            raise Crash(f"the process of the test {self._describe_exit()}") from None
+        if error is not None:
+            raise error
+        return result  # type: ignore[no-any-return]
+
+    def _has_ended_within(self, within_s: float) -> bool:
+        poller = select.poll()
+        for source in (self._results.fileno(), self._exit_notice):
+            poller.register(source, select.POLLIN)
+        return bool(poller.poll(min(within_s, 1e6) * 1000))
+
+    def _describe_exit(self) -> str:
+        os.kill(self.pid, signal.SIGKILL)  # it may only have closed its files
+        status = os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT)
+        assert status is not None
+        if status.si_code == os.CLD_EXITED:
+            return f"exited with status {status.si_status}"
+        return f"died of signal {status.si_status} ({signal.strsignal(status.si_status)})"
+
+    def _live_as_child(self, work: Callable[[], T], sender: Connection, lifeline: int) -> NoReturn:
+        try:
+            os.close(self._lifeline)
+            _lead_mortal_session(lifeline)
+            signal.signal(_HANG_SIGNAL, _raise_hang)
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+            me, result, error = os.getpid(), None, None
+            try:
+                result = work()
+            except BaseException as raised:
+                raised.add_note(
+                    "".join(["In its own process:\n", *traceback.format_exception(raised)])
+                )
+                error = make_portable(raised)
+            if me == os.getpid():  # and not a fork of the application's
+                _flush_output()
+                sender.send((result, error))
+                os.read(lifeline, 1)  # while it lives, the parent can find its descendants
+        finally:
+            os._exit(1)
+
+
+def _lead_mortal_session(lifeline: int) -> None:
+    """Adopt orphans, and have the kernel kill the whole group once the pipe loses its writer."""
+    os.setsid()
+    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)
+    fcntl.fcntl(lifeline, fcntl.F_SETOWN, -os.getpid())
+    fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
+
+
+def _raise_hang(*_: object) -> NoReturn:
+    __tracebackhide__ = True
+    raise Hang("the test still waits here when its real time is up")
+
+
+def _flush_output() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(OSError, ValueError, AttributeError):
+            stream.flush()

@@ -1,0 +1,276 @@
+"""Serves simulated nodes on real ports, to an application that runs on real time.
+
+The nodes and the application take turns, so that a busy machine changes nothing:
+
+1. While a thread of the application can run, virtual time stands still.
+2. Once all wait, what they have sent goes to the nodes, in a fixed order.
+3. While a reply depends on the nodes alone, virtual time races ahead, up to the next reply.
+4. Otherwise the application sleeps, or waits for a timeout, and virtual time follows the real one.
+"""
+
+import asyncio
+import math
+import select
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from multiprocessing.connection import Connection
+from typing import Any, Final
+
+from chaos.errors import LabError
+from chaos.simulation.application import Application
+from chaos.simulation.patched_stdlib import replace_attribute
+from chaos.simulation.world import EPOCH_MS, until
+from chaos.testing.runs.cases import Case, Run
+from chaos.testing.runs.forks import is_readable, read_real_clock_s
+from chaos.testing.runs.injector import FaultInjector
+from chaos.testing.runs.ports import Listener, NodePorts
+from chaos.testing.runs.processes import is_asleep
+from chaos.testing.runs.relay import Relay
+from chaos.testing.runs.started_cluster import StartedCluster
+from dynamo.core.ids import NodeId
+
+FIND_LINE: Final = "find the line"
+KILL_CALLERS: Final = "kill the callers"
+"""The two questions of the gateway to the application's process."""
+
+_TICK_S: Final = 0.01
+"""Virtual time follows the real one in such steps, and a little ahead of it."""
+
+_INSTANT_S: Final = 1e-6
+"""What arrives at one instant is passed on in one piece, as loopback would."""
+
+_RACE_STEP_S: Final = 0.25
+_RACE_S_MAX: Final = 80.0
+"""A connection that has been silent for so long will not be answered sooner by racing."""
+
+_BUSY_S_MAX: Final = 2.0
+"""An application that computes for longer than this counts as sleeping, since it may be polling."""
+
+_BUSY_POLL_S: Final = (0.0001, 0.005)
+_ANSWER_S_MAX: Final = 5.0
+
+_TIME_CHECK_S: Final = 2.5
+"""After a jump of their clocks, the nodes confirm each other's time with their next heartbeats."""
+
+_SILENCE_S: Final = 0.25
+_SILENCE_TRIES: Final = 4
+"""A paused caller resumes after a silence of the others, or after this many waits for one."""
+
+
+class Gateway:
+    """The process of the nodes in one run. It is also the `injector.Callers` of that run."""
+
+    def __init__(
+        self,
+        cluster: StartedCluster,
+        case: Case,
+        listeners: list[Listener],
+        application_pid: int,
+        orders: Connection,
+        questions: Connection,
+    ) -> None:
+        """`orders` brings calls from the test, and `questions` leads to a thread beside it."""
+        self._cluster, self._world, self._listeners = cluster, cluster.world, listeners
+        self._pid, self._orders, self._questions = application_pid, orders, questions
+        self._injector = FaultInjector(self._world, case, self)
+        self._app = Application(self._world)
+        self._app.watch = self._injector.log.watch
+        self._relays: list[Relay] = []
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._has_output = asyncio.Event()
+        self._is_finished = False
+        self._paused_count = self._input_count = 0
+        self._busy_since_s = math.inf
+
+    def serve(self) -> Run:
+        """Serve until the other end of `orders` is closed. Returns what has happened."""
+        world = self._world
+        with replace_attribute(world.loop, "run_in_executor", self._app.run_in_executor):
+            return self._cluster.run(self._serve(), limit_s=math.inf, is_sealed=False)
+
+    async def _serve(self) -> Run:
+        await self._catch_up_with_date()
+        began_s = self._world.loop.time()
+        await self._take_turns()
+        return replace(self._injector.record_run(), began_s=began_s)
+
+    async def _catch_up_with_date(self) -> None:
+        """To the nodes, all their machines have been suspended until the application's date."""
+        world = self._world
+        world.suspend_all(time.time() - _TIME_CHECK_S - EPOCH_MS / 1000 - world.true_time_s())
+        await asyncio.sleep(_TIME_CHECK_S)
+        await until(
+            lambda: not any(node.time.why_unsynchronised for node in world.running()),
+            within_s=_RACE_S_MAX,
+        )
+
+    async def _take_turns(self) -> None:
+        followed_s = math.inf  # the real time up to which virtual time has followed a sleep
+        while not self._is_finished:
+            await asyncio.sleep(_INSTANT_S)
+            for relay in self._relays:
+                relay.write_to_client()
+            followed_s += self._wait_until_asleep()
+            self._has_output.clear()
+            if self._take_input():
+                followed_s = math.inf
+            elif self._is_racing():
+                followed_s = math.inf
+                await self._run_nodes(_RACE_STEP_S)
+            else:
+                followed_s = await self._follow_real_time(followed_s)
+
+    async def _follow_real_time(self, followed_s: float) -> float:
+        """Let either clock catch up with the other. Returns the new `followed_s`."""
+        now_s = read_real_clock_s()
+        followed_s = now_s if followed_s == math.inf else followed_s
+        if followed_s > now_s:
+            self._poll(followed_s - now_s)
+            return followed_s
+        return followed_s + await self._run_nodes(_TICK_S * (1 + (now_s - followed_s) // _TICK_S))
+
+    def _wait_until_asleep(self) -> float:
+        """Returns how long that took."""
+        began_s = now_s = read_real_clock_s()
+        wait_s = _BUSY_POLL_S[0]
+        while not is_asleep(self._pid):
+            self._busy_since_s = min(self._busy_since_s, now_s)
+            if now_s - self._busy_since_s > _BUSY_S_MAX:
+                return now_s - began_s
+            select.select([], [], [], wait_s)
+            wait_s, now_s = min(1.5 * wait_s, _BUSY_POLL_S[1]), read_real_clock_s()
+        self._busy_since_s = math.inf
+        return now_s - began_s
+
+    def _is_racing(self) -> bool:
+        """A paused node holds its requests on real time, so that the clients' timeouts fire."""
+        since_s, machines = self._world.loop.time() - _RACE_S_MAX, self._world.machines
+        return bool(self._tasks or self._paused_count) or any(
+            one.awaits_node and one.active_s > since_s and not machines[NodeId(one.node)].is_paused
+            for one in self._relays
+        )
+
+    async def _run_nodes(self, within_s: float) -> float:
+        """Let virtual time pass, up to the next output for the application. Returns how much."""
+        loop = self._world.loop
+        began_s, timer = loop.time(), loop.call_later(within_s, self._has_output.set)
+        await self._has_output.wait()
+        timer.cancel()
+        return loop.time() - began_s
+
+    # -- input from the application --------------------------------------------------------------
+
+    def _poll(self, within_s: float) -> set[int]:
+        poller = select.poll()
+        poller.register(self._orders, select.POLLIN)
+        for listener in self._listeners:
+            if listener.is_open:
+                poller.register(listener.socket, select.POLLIN)
+        for relay in self._relays:
+            if not relay.is_closed and relay.wanted_events:
+                poller.register(relay.socket, relay.wanted_events)
+        return {descriptor for descriptor, _ in poller.poll(within_s * 1000)}
+
+    def _take_input(self) -> bool:
+        """Returns whether there was any."""
+        self._relays = [relay for relay in self._relays if not relay.is_closed]
+        ready = self._poll(0)
+        for listener in self._listeners:
+            if listener.socket.fileno() in ready:
+                ready |= self._accept(listener)
+        self._open_ports_of_running_nodes()
+        senders = [relay for relay in self._relays if relay.socket.fileno() in ready]
+        for relay in senders:
+            relay.exchange_with_client()
+        for relay in sorted(senders, key=lambda relay: (relay.node, relay.unsent)):
+            if not relay.is_closed:
+                self._input_count += 1
+                relay.send_to_node(self._app)
+        if self._orders.fileno() in ready:
+            self._take_order()
+        return bool(ready)
+
+    def _accept(self, listener: Listener) -> set[int]:
+        accepted = set[int]()
+        with suppress(OSError):
+            while True:
+                client = listener.socket.accept()[0]
+                self._relays.append(Relay(client, listener, self._on_output))
+                accepted.add(client.fileno())
+        return accepted
+
+    def _on_output(self) -> None:
+        self._open_ports_of_running_nodes()  # before the application reacts, by dialling again
+        self._has_output.set()
+
+    def _open_ports_of_running_nodes(self) -> None:
+        for listener in self._listeners:
+            host, port = listener.target
+            if listener.is_open != (is_up := port in self._world.network.host(host).listening):
+                listener.set_open(is_up)
+
+    # -- orders of the test ----------------------------------------------------------------------
+
+    def _take_order(self) -> None:
+        try:
+            order, arguments = self._orders.recv()
+        except (EOFError, OSError):
+            self._is_finished = True
+            return
+        task = asyncio.create_task(self._obey(order, arguments))
+        self._tasks.add(task)
+
+    async def _obey(self, order: Callable[..., Any], arguments: tuple[object, ...]) -> None:
+        result = error = None
+        try:
+            is_own = getattr(Gateway, order.__name__, None) is order
+            result = order(self if is_own else self._injector, *arguments)
+            result = await result if isinstance(result, Awaitable) else result
+        except LabError as raised:
+            error = raised
+        self._tasks.discard(asyncio.current_task())
+        self._on_output()
+        with suppress(OSError):
+            self._orders.send((result, error))
+
+    def take_turn(self) -> None:
+        """An order without an effect. It is answered once the application's other threads wait."""
+
+    def listen_beside(self, node: str) -> NodePorts:
+        """An order: open further ports, whose clients are on this node's side of any split."""
+        ports = NodePorts.choose_free(self._world.names)
+        self._listeners += [Listener(port, target, node) for port, target in ports.targets.items()]
+        return ports
+
+    # -- the callers -----------------------------------------------------------------------------
+
+    def find_line(self) -> str:
+        return str(self._ask(FIND_LINE))
+
+    def kill(self) -> bool:
+        return bool(self._ask(KILL_CALLERS))
+
+    def pause(self) -> Callable[[], Awaitable[None]]:
+        """The request is held while time races, so that locks expire. Then the others go on."""
+        self._paused_count += 1
+
+        async def resume() -> None:
+            self._paused_count -= 1
+            self._has_output.set()
+            for _ in range(_SILENCE_TRIES):
+                count = self._input_count
+                await asyncio.sleep(_SILENCE_S)
+                if count == self._input_count:
+                    break
+            self._has_output.set()
+
+        return resume
+
+    def _ask(self, question: str) -> object:
+        with suppress(EOFError, OSError):
+            self._questions.send(question)
+            if is_readable(self._questions, _ANSWER_S_MAX):
+                return self._questions.recv()
+        return ""

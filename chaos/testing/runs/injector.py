@@ -1,0 +1,240 @@
+"""Begins and ends the faults of one run: those of its case, and those that the test asks for.
+
+It lives with the simulated nodes. A test behind real ports calls it from another process.
+"""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from contextvars import Context
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final, Protocol
+
+from chaos.clusters.simulated import SimulatedCluster
+from chaos.errors import SettingError
+from chaos.faults.fault import Fault
+from chaos.faults.kinds import FaultScope, kinds_in
+from chaos.simulation.application import CLIENT
+from chaos.simulation.connection import Endpoint
+from chaos.simulation.requests import RequestLog, SeenRequest
+from chaos.simulation.world import World, until
+from chaos.testing.runs.cases import CallerFault, Case, FaultInterval, PlacedFault, Run
+
+Wait = Coroutine[Any, Any, None]
+
+_LAST_REQUEST_S_MAX: Final = 10.0
+"""How long recovery waits for the nodes to carry out the request of a killed caller."""
+
+
+class Callers(Protocol):
+    """The application's side of the request that is being sent at this moment."""
+
+    def find_line(self) -> str:
+        """The line of the application that sends it; "" if that is not known."""
+
+    def pause(self) -> Callable[[], Awaitable[None]]:
+        """Pause its caller. Returns the function that resumes it."""
+
+    def kill(self) -> bool:
+        """Kill its caller, so that no `finally` runs. False if it has none that can be killed."""
+
+
+class FaultInjector:
+    """The faults of one run. A method that returns a `Wait` has made its change already."""
+
+    def __init__(self, world: World, case: Case, callers: Callers) -> None:
+        self.log = RequestLog(world)
+        self._world, self._case, self._callers = world, case, callers
+        self._cluster = SimulatedCluster(world, [CLIENT])
+        self._now_s = world.loop.time
+        self._began_s = self._now_s()
+        self._pending = list(case.faults)
+        self._is_working = False
+        self._work: list[SeenRequest] = []
+        self._work_intervals_s: list[tuple[float, float]] = []
+        self._intervals: dict[object, FaultInterval] = {}
+        self._recoveries: list[tuple[float, int]] = []
+        # How to end each active fault of the case, and the request that ends it, if any does.
+        self._endings: dict[PlacedFault, tuple[Callable[[], None], SeenRequest | None]] = {}
+        self._orphaned: list[SeenRequest] = []
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.log.on_sent, self.log.on_ended = self._on_sent, self._on_ended
+
+    def record_run(self) -> Run:
+        """What has happened so far. It is a copy, since closing connections changes requests."""
+        return Run(
+            case=self._case,
+            began_s=self._began_s,
+            ended_s=self._now_s(),
+            requests=sorted(map(replace, self.log.requests), key=lambda request: request.sent_s),
+            work=[*map(replace, self._work)],
+            work_intervals_s=[*self._work_intervals_s],
+            spans=[*map(replace, self._intervals.values())],
+            recoveries=[*self._recoveries],
+        )
+
+    # -- what the test asks for ------------------------------------------------------------------
+
+    def begin_fault(self, fault: Fault, key: int) -> Wait:
+        """Begin a fault, and wait until the nodes have noticed it. Raises `SettingError`."""
+        self._begin_in_cluster(fault, key)
+        return self._apply(self._cluster.wait_until_noticed)
+
+    def end_fault(self, key: int) -> Wait:
+        """End a fault, and wait until the hints for reachable nodes are delivered."""
+        self._cluster.faults.undo(key)
+        return self._apply(self._cluster.wait_for_handoff)
+
+    def heal(self, source: str, target: str) -> Wait:
+        """As `SimulationFixture.heal`."""
+        self._cluster.faults.end_between(source, target, self._cluster.nodes, [CLIENT])
+        return self._apply(self._cluster.wait_for_handoff)
+
+    def start(self, nodes: Sequence[str] | None) -> Wait:
+        """As `SimulationFixture.start`."""
+        self._cluster.faults.end(kinds_in(FaultScope.PROCESS), nodes)
+        return self._apply(self._cluster.wait_for_handoff)
+
+    async def recover(self) -> None:
+        """End all faults, and wait until the hints are delivered and all replicas are equal."""
+        self._cluster.faults.end()
+        self._close_intervals()
+        await self._cluster.recover()
+        delivered = self._cluster.count_delivered_hints()
+        earlier = sum(hints for _, hints in self._recoveries)
+        self._recoveries.append((self._now_s(), delivered - earlier))
+
+    # -- the work --------------------------------------------------------------------------------
+
+    async def begin_work(self) -> None:
+        """From now on, requests are counted and begin the faults of the case."""
+        if self._is_working:
+            raise SettingError("under_faults runs already; give all the work to one call of it")
+        self._is_working = True
+        early = self._take_due_faults()
+        for each in early:
+            assert isinstance(each.fault, Fault)
+            self._begin_in_cluster(each.fault, each).placed = each
+        if early:
+            await self._apply(self._cluster.wait_until_noticed)
+        self._work_intervals_s.append((self._now_s(), math.inf))
+        for each in early:
+            self._end_later(each, partial(self._end_in_cluster, each), None)
+
+    def abandon_work(self) -> None:
+        """End the work after an error, with all faults, since the test may catch it and go on."""
+        self._stop_work()
+        self._cluster.faults.end()
+        self._spawn(self._apply())
+
+    async def end_work(self) -> None:
+        """End the work unless it has ended, and recover."""
+        self._stop_work()
+        with suppress(TimeoutError):
+            await until(
+                lambda: all(one.ended_s for one in self._orphaned), within_s=_LAST_REQUEST_S_MAX
+            )
+        await self.recover()
+
+    def _stop_work(self) -> None:
+        if self._is_counting:
+            self._work_intervals_s[-1] = (self._work_intervals_s[-1][0], self._now_s())
+        self._is_working = False
+        for each in [*self._endings]:
+            self._end(each)
+
+    @property
+    def _is_counting(self) -> bool:
+        return any(until_s == math.inf for _, until_s in self._work_intervals_s[-1:])
+
+    def _take_due_faults(self) -> list[PlacedFault]:
+        due = [fault for fault in self._pending if fault.at_request <= len(self._work)]
+        self._pending = [fault for fault in self._pending if fault not in due]
+        return [*dict.fromkeys(due)]
+
+    def _on_sent(self, request: SeenRequest, connection: Endpoint) -> None:
+        if not self._is_counting:
+            return
+        self._work.append(request)
+        due = self._take_due_faults()
+        line = self._callers.find_line() if due else ""
+        for each in due:
+            if isinstance(each.fault, Fault):
+                self._begin_in_cluster(each.fault, each)
+                self._end_later(each, partial(self._end_in_cluster, each), request)
+            elif self._strike_caller(each, request, connection):
+                self._intervals[each] = FaultInterval(each.fault, self._now_s())
+            else:
+                continue
+            interval = self._intervals[each]
+            interval.placed, interval.connection, interval.line = each, request.connection, line
+        if due:
+            self._spawn(self._apply())
+
+    def _strike_caller(self, each: PlacedFault, request: SeenRequest, connection: Endpoint) -> bool:
+        if each.fault is CallerFault.KILL:
+            self._orphaned.append(request)
+            return self._callers.kill()
+        if each.fault is CallerFault.LOSE_REQUEST:
+            connection.reset()
+            return True
+        connection.outgoing.is_held = True
+        resume = self._callers.pause()
+
+        async def release() -> None:
+            await resume()
+            connection.outgoing.release()
+            self._intervals[each].until_s = self._now_s()
+
+        self._end_later(each, lambda: self._spawn(release()), request)
+        return True
+
+    def _on_ended(self, request: SeenRequest) -> None:
+        for each, (_, ending_request) in [*self._endings.items()]:
+            if ending_request is request:
+                self._end(each)
+
+    def _end_later(
+        self, each: PlacedFault, end: Callable[[], None], request: SeenRequest | None
+    ) -> None:
+        self._endings[each] = (end, None if each.lasts_s else request)
+        # Also a fault of one request ends by itself, since that request may wait for its end.
+        lasts_s = each.lasts_s or _LAST_REQUEST_S_MAX
+        self._world.loop.call_later(lasts_s, self._end, each, context=Context())
+
+    def _end(self, each: PlacedFault) -> None:
+        if ending := self._endings.pop(each, None):
+            ending[0]()
+
+    # -- the cluster -----------------------------------------------------------------------------
+
+    def _begin_in_cluster(self, fault: Fault, key: object) -> FaultInterval:
+        interval = FaultInterval(fault.resolve_nodes(self._cluster.nodes), self._now_s())
+        self._cluster.begin(fault, key)
+        self._intervals[key] = interval
+        return interval
+
+    def _end_in_cluster(self, key: object) -> None:
+        self._cluster.faults.undo(key)
+        self._close_intervals()
+        if self._is_working:
+            self._spawn(self._apply())
+
+    async def _apply(self, wait: Callable[[], Awaitable[None]] | None = None) -> None:
+        self._close_intervals()
+        await self._cluster.apply()
+        if wait:
+            await wait()
+
+    def _close_intervals(self) -> None:
+        for key, interval in self._intervals.items():
+            if isinstance(interval.fault, Fault) and key not in self._cluster.faults:
+                interval.until_s = min(interval.until_s, self._now_s())
+
+    def _spawn(self, work: Wait) -> None:
+        """The task belongs to no caller, so it goes on if that is paused or killed."""
+        task = self._world.loop.create_task(work, context=Context())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard, context=Context())

@@ -1,0 +1,186 @@
+"""Runs the work of `under_faults` on real threads and tasks, and kills it where a case says so.
+
+Python cannot end a thread, and cancelling a task runs its `finally`. So a killed caller is never
+let run again: a thread blocks in its profile function, and the loop drops the steps of a task.
+"""
+
+import asyncio
+import os
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import Context, ContextVar, copy_context
+from queue import Empty, SimpleQueue
+from typing import Any, Final
+
+from chaos.errors import SettingError
+from chaos.testing.runs.failures import find_innermost_line, walk_coroutine, walk_stack
+from chaos.testing.runs.forks import read_real_clock_s
+from chaos.testing.runs.processes import kill_processes, list_children
+from chaos.testing.runs.stage import gather_callers
+
+_OTHERS_S_MAX: Final = 10.0
+"""How long an error of one function waits for the others to end."""
+
+_death: Final[ContextVar[threading.Event | None]] = ContextVar("death", default=None)
+"""In the tasks of the work: set when they are killed."""
+
+
+class MortalLoop(asyncio.SelectorEventLoop):
+    """An ordinary event loop, except that killed tasks do not run.
+
+    Attributes:
+        dropped: their steps. Without a reference, the collector would run their `finally`.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.dropped: list[asyncio.Handle] = []
+
+    def time(self) -> float:
+        return read_real_clock_s()
+
+    def call_soon(
+        self, callback: Callable[..., object], *args: object, context: Context | None = None
+    ) -> asyncio.Handle:
+        if context and (death := context.get(_death)) and death.is_set():
+            self.dropped.append(asyncio.Handle(callback, args, self, context))
+            return self.dropped[-1]
+        return super().call_soon(callback, *args, context=context)
+
+
+class RealCallers:
+    """The work of a test behind real ports. A kill ends all of it, as if it were one process.
+
+    Attributes:
+        has_killed: some work has been killed.
+    """
+
+    def __init__(self, *, are_mortal: bool) -> None:
+        """Mortal work never runs in the test's own thread or task, even in a run without a kill."""
+        self.has_killed = False
+        self._are_mortal = are_mortal
+        self._coroutines: Sequence[Awaitable[Any]] = ()
+        self._threads: set[int] = set()
+        self._dead_threads: set[int] = set()
+        self._older_children: set[int] = set()
+        self._report_death: Callable[[], object] | None = None
+
+    def call_functions(
+        self, work: Sequence[Callable[[], Any]], wait_for_turn: Callable[[], object]
+    ) -> list[Any]:
+        """Call the functions side by side. Each starts when those before it wait."""
+        __tracebackhide__ = True
+        if len(work) == 1 and not self._are_mortal:
+            return [work[0]()]  # in this thread, which has the test's database connections
+        results: list[Any] = [None] * len(work)
+        ends = SimpleQueue[BaseException | bool]()  # an error, or whether the end is a death
+
+        def call(number: int) -> None:
+            __tracebackhide__ = True
+            self._threads.add(threading.get_ident())
+            try:
+                results[number] = work[number]()
+                ends.put(False)
+            except BaseException as error:
+                ends.put(error)
+            self._threads.discard(threading.get_ident())
+
+        with self._expose_to_kill(lambda: ends.put(True)):
+            for number in range(len(work)):
+                if self._report_death:
+                    threading.Thread(
+                        None, copy_context().run, args=(call, number), daemon=True
+                    ).start()
+                    wait_for_turn()
+            _wait_for_ends(ends, len(work))
+        return results
+
+    async def await_coroutines(self, work: Sequence[Awaitable[Any]]) -> list[Any]:
+        """Await the coroutines side by side."""
+        __tracebackhide__ = True
+        self._coroutines = work
+        if len(work) == 1 and not self._are_mortal:
+            return [await work[0]]
+        loop, death, outside = asyncio.get_running_loop(), threading.Event(), copy_context()
+        if self._are_mortal and not isinstance(loop, MortalLoop):
+            raise SettingError("kill-caller needs plain functions, or an `async def` test function")
+        token = _death.set(death)
+        tasks, died = [*map(asyncio.ensure_future, work)], loop.create_future()
+        _death.reset(token)
+
+        def report_death() -> None:
+            death.set()
+            loop.call_soon_threadsafe(died.set_result, None, context=outside)
+
+        with self._expose_to_kill(report_death):
+            return await gather_callers([(task, died) for task in tasks])
+
+    @contextmanager
+    def _expose_to_kill(self, report_death: Callable[[], object]) -> Iterator[None]:
+        """A kill in the block reaches the threads and processes that start there."""
+        self._older_children, profile = {*list_children(os.getpid())}, threading.getprofile()
+        self._report_death = report_death
+        if self._are_mortal:
+            threading.setprofile(self._block_if_dead)
+        try:
+            yield
+        finally:
+            self._report_death = None
+            threading.setprofile(profile)
+
+    def _block_if_dead(self, *_: object) -> None:
+        if threading.get_ident() in self._dead_threads:
+            threading.Event().wait()
+
+    # -- what the gateway asks, from another thread, while all callers wait ----------------------
+
+    def kill(self) -> bool:
+        """Kill the work. Idle threads, and those of libraries, stay, for the rest of the test."""
+        report_death, self._report_death = self._report_death, None
+        if report_death is None or not self._are_mortal:
+            return False
+        stacks = sys._current_frames().items()
+        busy = {thread for thread, frame in stacks if find_innermost_line(walk_stack(frame))}
+        self._dead_threads |= busy | self._threads
+        kill_processes({*list_children(os.getpid())} - self._older_children)
+        self.has_killed = True
+        report_death()
+        return True
+
+    def find_line(self) -> str:
+        """The line at which the callers wait for a socket; "" if they wait at several."""
+        frames = [
+            frame
+            for thread, frame in sys._current_frames().items()
+            if thread not in self._dead_threads
+        ]
+        in_io = [frame for frame in frames if frame.f_code.co_filename != threading.__file__]
+        for stacks in (
+            map(walk_stack, in_io),
+            map(walk_stack, frames),  # a client may have a thread of its own, as `SyncClient` does
+            map(walk_coroutine, self._coroutines),
+        ):
+            own = (
+                stack for stack in map(list, stacks) if not any(map(_is_waiting_for_work, stack))
+            )
+            if lines := {*map(find_innermost_line, own)} - {""}:
+                return "" if len(lines) > 1 else lines.pop()
+        return ""
+
+
+def _is_waiting_for_work(frame: Any) -> bool:  # noqa: ANN401
+    return frame.f_code is _wait_for_ends.__code__ or frame.f_code.co_name == "wait_for_turn"
+
+
+def _wait_for_ends(ends: SimpleQueue[BaseException | bool], count: int) -> None:
+    __tracebackhide__ = True
+    error = None
+    with suppress(Empty):
+        for _ in range(count):
+            if (end := ends.get(timeout=_OTHERS_S_MAX if error else None)) is True:
+                break
+            error = error or end
+    if error:
+        raise error

@@ -1,0 +1,150 @@
+"""Runs a test again and again, each time in a fork of this process and of one started cluster."""
+
+import gc
+import os
+import random
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from multiprocessing.connection import Connection, Pipe
+from typing import Final, Self
+
+from chaos.simulation.patched_stdlib import find_imports_by_name
+from chaos.testing.runs.cases import CallerFault, Case, Outcome, Run
+from chaos.testing.runs.failures import Crash, Hang, describe_failure
+from chaos.testing.runs.forks import Fork, read_real_clock_s
+from chaos.testing.runs.gateway import Gateway
+from chaos.testing.runs.ports import Listener, NodePorts, exempt_from_proxies, listen_on
+from chaos.testing.runs.real_ports import RealStage
+from chaos.testing.runs.stage import Test
+from chaos.testing.runs.started_cluster import StartedCluster
+from chaos.testing.runs.virtual_time import NO_TRACE, VirtualStage
+
+_GATEWAY_END_S_MAX: Final = 60.0
+
+_REAL_S_MIN: Final = 120.0
+"""The least real time that a run on virtual time gets. It runs out if the test never yields."""
+
+
+class Runner:
+    """Runs on virtual time until `use_real_ports` is called. Its block owns nodes and ports.
+
+    Attributes:
+        why_real_ports: why the test runs behind real ports; "" while it does not.
+    """
+
+    def __init__(
+        self, nodes: Sequence[str], base_port: int = 0, *, is_mortal: bool = False
+    ) -> None:
+        """`base_port` fixes the ports. `is_mortal`: some of the runs will kill a caller."""
+        self.why_real_ports = ""
+        self._nodes, self._is_mortal = nodes, is_mortal
+        self._ports = NodePorts.from_base(base_port, nodes) if base_port else None
+        self._listeners: list[Listener] = []
+        self._cluster: StartedCluster | None = None
+        self._resources = ExitStack()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._resources:
+            self._close_cluster()
+
+    def use_real_ports(self, reason: str) -> None:
+        """Raises `SettingError` if fixed ports are in use."""
+        self._close_cluster()
+        self._ports = self._ports or NodePorts.choose_free(self._nodes)
+        self._listeners = self._resources.enter_context(listen_on(self._ports))
+        self.why_real_ports = reason
+
+    def run(self, test: Test, case: Case, timeout_s: float, *, forks: bool = True) -> Run:
+        """Run the test once. Without `forks` it runs in this process, where a debugger can see it.
+
+        Raises:
+            NeedsRealPorts: the test cannot run on virtual time.
+        """
+        __tracebackhide__ = True
+        if self._cluster is None or self._cluster.seed != case.cluster_seed:
+            self._close_cluster()
+            self._cluster = StartedCluster(case.cluster_seed, len(self._nodes), self._ports)
+        gc.freeze()  # else the collector of each fork would touch, and so copy, all memory
+        began_s = read_real_clock_s()
+        run_on_stage = self._run_behind_ports if self.why_real_ports else self._run_on_virtual_time
+        run = run_on_stage(self._cluster, test, case, timeout_s, forks=forks)
+        return replace(run, real_s=read_real_clock_s() - began_s)
+
+    def _run_on_virtual_time(
+        self, cluster: StartedCluster, test: Test, case: Case, timeout_s: float, *, forks: bool
+    ) -> Run:
+        __tracebackhide__ = True
+        find_imports_by_name()  # here, so that not every fork searches all modules
+
+        def run_test() -> Run:
+            __tracebackhide__ = True
+            stage = VirtualStage(cluster, case, timeout_s)
+            exempt_from_proxies(self._nodes)
+            outcome = test(stage)
+            return replace(stage.run, outcome=outcome)
+
+        if not forks:
+            try:
+                return run_test()
+            finally:
+                self._close_cluster()
+        with Fork(run_test) as application:
+            try:
+                return application.wait(max(timeout_s, _REAL_S_MIN))
+            except (Hang, Crash) as error:
+                return Run(case=case, digest=NO_TRACE, outcome=describe_failure(error))
+
+    def _run_behind_ports(
+        self, cluster: StartedCluster, test: Test, case: Case, timeout_s: float, *, forks: bool
+    ) -> Run:
+        __tracebackhide__ = True
+        for listener in self._listeners:
+            listener.set_open(False)  # which drops the connections that the last run has left
+            listener.set_open(True)
+        (orders, orders_there), (questions, questions_there) = Pipe(), Pipe()
+        is_mortal = self._is_mortal or any(one.fault is CallerFault.KILL for one in case.faults)
+
+        def run_test() -> Outcome:
+            __tracebackhide__ = True
+            assert cluster.ports is not None
+            _close(orders_there, questions_there)
+            exempt_from_proxies(self._nodes)
+            random.seed(case.cluster_seed)
+            return test(RealStage(cluster.ports, orders, questions, is_mortal=is_mortal))
+
+        def serve(pid: int) -> Run:
+            _close(orders, questions)
+            return Gateway(
+                cluster, case, self._listeners, pid, orders_there, questions_there
+            ).serve()
+
+        with ExitStack() as stack:
+            stack.callback(_close, orders, orders_there, questions_there)
+            application = stack.enter_context(ExitStack())
+            child = application.enter_context(Fork(run_test)) if forks else None
+            pid = child.pid if child else os.getpid()
+            gateway = stack.enter_context(Fork(lambda: serve(pid)))
+            with application:  # it ends first, since its teardown may need the nodes
+                if child:
+                    _close(orders_there, questions, questions_there)
+                try:
+                    outcome = child.wait(timeout_s) if child else run_test()
+                except (Hang, Crash) as error:
+                    outcome = describe_failure(error)
+            orders.close()
+            return replace(gateway.wait(_GATEWAY_END_S_MAX), outcome=outcome)
+
+    def _close_cluster(self) -> None:
+        if self._cluster is not None:
+            self._cluster.close()
+            self._cluster = None
+            gc.unfreeze()
+
+
+def _close(*connections: Connection) -> None:
+    for connection in connections:
+        connection.close()

@@ -1,0 +1,116 @@
+"""What a test is run on, and what the two kinds of stage have in common."""
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+from chaos.simulation.patched_stdlib import replace_attribute
+from chaos.testing.runs.cases import Outcome
+from chaos.testing.runs.failures import sign_failure
+from chaos.testing.runs.fixture import SimulationFixture
+
+AsyncTest = Callable[[SimulationFixture], Awaitable[object]]
+
+_CANCELLATION_S_MAX: Final = 5.0
+
+
+class NeedsRealPorts(BaseException):
+    """The test cannot run on virtual time. The message says why."""
+
+
+class Stage(ABC):
+    """The nodes and the faults of one run.
+
+    Attributes:
+        fixture: for blocking code; None on virtual time, where only `run_async` has one.
+    """
+
+    fixture: SimulationFixture | None = None
+
+    @abstractmethod
+    def run_async(self, test: AsyncTest) -> None:
+        """Await the test in a new event loop, and raise what it raises. Call it at most once.
+
+        Raises:
+            NeedsRealPorts: it has used a thread, a blocking socket or another process.
+        """
+
+
+Test = Callable[[Stage], Outcome]
+"""Sets up, runs and tears down a test. It raises only what should end the whole search."""
+
+
+class TaskWatcher:
+    """Collects an application's tasks, and the errors of its callbacks.
+
+    asyncio would only log those errors, and the log of a passing run is not shown.
+    """
+
+    def __init__(self, is_own: Callable[[asyncio.Task[Any]], bool] = lambda _: True) -> None:
+        self.tasks: list[asyncio.Task[Any]] = []
+        self._errors: list[BaseException | None] = []
+        self._is_own = is_own
+
+    @contextmanager
+    def watch(self, loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+        """Collect inside the block."""
+        create, report = loop.create_task, loop.call_exception_handler
+
+        def create_task(*arguments: Any, **options: Any) -> asyncio.Task[Any]:  # noqa: ANN401
+            if self._is_own(task := create(*arguments, **options)):
+                self.tasks.append(task)
+            return task
+
+        def on_loop_exception(context: dict[str, Any]) -> None:
+            self._errors.append(context.get("exception"))
+            report(context)
+
+        with (
+            replace_attribute(loop, "create_task", create_task),
+            replace_attribute(loop, "call_exception_handler", on_loop_exception),
+        ):
+            yield
+
+    def raise_unretrieved_error(self) -> None:
+        """Raise the first error that nobody has retrieved, unless it is only of libraries."""
+        __tracebackhide__ = True
+        unretrieved = [task.exception() for task in self.tasks if task._log_traceback]
+        for error in (*self._errors, *unretrieved):
+            if error is not None and sign_failure(error)[1:]:
+                error.add_note("This ended a task or callback, and nobody retrieved it.")
+                raise error
+
+
+async def cancel_tasks(tasks: Sequence[asyncio.Task[Any]]) -> None:
+    """Cancel the tasks that still run, and give them a moment to end."""
+    if running := [task for task in tasks if task.cancel()]:
+        await asyncio.wait(running, timeout=_CANCELLATION_S_MAX)
+    for task in running:
+        if task.done() and not task.cancelled():
+            task.exception()
+
+
+async def gather_callers(
+    callers: Sequence[tuple[asyncio.Task[Any], asyncio.Future[None]]],
+) -> list[Any]:
+    """The result of each task, or None if the future beside it reports its death first.
+
+    If one raises, the others are cancelled.
+    """
+    __tracebackhide__ = True
+    try:
+        while waiting := [one for one in callers if not (one[0].done() or one[1].done())]:
+            ends = [end for caller in waiting for end in caller]
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            for task, _ in waiting:
+                if task.done():
+                    task.result()
+    except BaseException as error:
+        stuck = [task for task, death in callers if not (task.done() or death.done())]
+        await cancel_tasks(stuck)
+        if isinstance(error, asyncio.CancelledError) and stuck and stuck[0].cancelled():
+            stuck[0].result()  # its traceback shows where it waited
+        raise
+    return [task.result() if task.done() else None for task, _ in callers]

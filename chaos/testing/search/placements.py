@@ -1,0 +1,214 @@
+"""Lists the faults that a systematic search tries at the requests of a run. No IO.
+
+Faults are chosen by the request: its node, the primaries of its key, and whether it writes. Those
+that cannot differ from another are left out. To a client, for example, a read whose reply is lost
+is a read that never arrived.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from chaos.faults.fault import Fault
+from chaos.faults.generator import DEFAULT_KINDS
+from chaos.simulation.requests import SeenRequest
+from chaos.testing.runs.cases import CallerFault, PlacedFault, Run
+
+SEARCHED_KINDS: Final = (*DEFAULT_KINDS, CallerFault.LOSE_REQUEST.kind, CallerFault.PAUSE.kind)
+"""What a search tries unless it is told otherwise."""
+
+Placement = tuple[PlacedFault, ...]
+"""What counts as a single fault. A split brings a pause of the caller, for the nodes to notice."""
+
+_NOTICE_S: Final = 4.5
+_LONG_S: Final = 5.0
+"""Every fault ends by itself, since an application may retry until it succeeds."""
+
+_PAUSE_S: Final = 15.0
+_PAUSE_S_MAX: Final = 70.0
+"""A pause outlasts the locks taken so far, but not the time after which nodes close connections."""
+
+_STALL_S: Final = 6.0
+_REAL_STALL_S: Final = 3.0
+"""How long a paused node keeps a request waiting. Behind real ports that takes real time."""
+
+_DELAY_MS: Final = 1000
+_CLOCK_OFFSET_S: Final = 30
+
+_VARIABLE_PARTS: Final = re.compile(r"[\w-]*\d[\w-]*|[\w-]{16,}|[\w-]*\.\.\.[\w-]*")
+
+
+class _Choice(NamedTuple):
+    """A fault without its request. With `lasts_s` of 0, it ends with that request."""
+
+    fault: Fault | CallerFault
+    lasts_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Target:
+    """All that the faults of a request depend on.
+
+    Attributes:
+        next_node: the next other node that gets a request for the key; "" if none does.
+    """
+
+    nodes: tuple[str, ...]
+    node: str
+    primaries: tuple[str, ...]
+    next_node: str
+    is_write: bool
+    pause_s: float
+    stall_s: float
+
+    @property
+    def coordinator(self) -> str:
+        """A primary that is likely to coordinate the request."""
+        return self.node if self.node in self.primaries else self.primaries[0]
+
+    def split_off(self, side: Collection[str]) -> Fault:
+        """The split between these nodes and the others."""
+        group = tuple(node for node in self.nodes if node in side)
+        return Fault("split", (group,)).resolve_nodes(self.nodes)
+
+    def list_small_sides(self, node: str, opposite: str) -> list[Fault]:
+        """Splits that leave a node with one other, and with one or none of the primaries.
+
+        Sloppy quorums work on such a side, and strict ones do not.
+        """
+        by_count: dict[int, Fault] = {}
+        for partner in self.nodes:
+            if partner not in (node, opposite):
+                count = len({node, partner} & {*self.primaries})
+                by_count.setdefault(count, self.split_off([node, partner]))
+        return [by_count[count] for count in (1, 0) if count in by_count]
+
+
+def describe_shape(request: SeenRequest) -> tuple[str, ...]:
+    """What requests share that one line sends: node, command, and key without numbers or ids."""
+    return request.node, request.text.partition(" ")[0], _VARIABLE_PARTS.sub("*", request.key)
+
+
+class Planner:
+    """Lists the placements of these kinds of fault, in a cluster of these nodes."""
+
+    def __init__(self, nodes: Sequence[str], kinds: Collection[str]) -> None:
+        self._nodes, self._kinds = tuple(nodes), frozenset(kinds)
+
+    def list_singles(self, run: Run) -> list[Placement]:
+        """Each fault at each request of a run, and before its work.
+
+        The first request of each shape comes before any second one, and the likeliest faults come
+        first. So a search that its budget cuts short has tried the most different things.
+        """
+        ranked: list[tuple[tuple[int, int, int], Placement]] = []
+        repeats, seen = Counter[tuple[str, ...]](), set[object]()
+        for at, (request, target) in enumerate(zip(run.work, self._aim(run), strict=True), 1):
+            repeats[shape := describe_shape(request)] += 1
+            for rank, choices in enumerate(_choose_faults(target, self._kinds)):
+                # Requests that a pipeline sends together get their faults together.
+                if (key := (choices, request.connection, request.sent_s)) not in seen:
+                    ranked.append(((repeats[shape], rank, at), _place(choices, at)))
+                seen.add(key)
+            if request.node not in seen:
+                seen.add(request.node)
+                early = _choose_early_faults(target)
+                for rank, fault in enumerate(one for one in early if one.kind in self._kinds):
+                    ranked.append(((1, rank + 2, 0), (PlacedFault(fault, 0, _LONG_S),)))
+        return [
+            *dict.fromkeys(placement for _, placement in sorted(ranked, key=lambda one: one[0]))
+        ]
+
+    def list_by_request(self, run: Run) -> Iterator[tuple[int, list[Placement]]]:
+        """For each request after the run's last fault has begun: its number, and its faults."""
+        last = max(each.at_request for each in run.case.faults)
+        for at, target in enumerate(self._aim(run), 1):
+            if at > last:
+                yield at, [_place(choices, at) for choices in _choose_faults(target, self._kinds)]
+
+    def _aim(self, run: Run) -> list[_Target]:
+        targets: list[_Target] = []
+        later_nodes: dict[str, list[str]] = {}
+        lease_s = max(
+            (one.lease_s for one in run.requests if one.lease_s < _PAUSE_S_MAX), default=0
+        )
+        for request in reversed(run.work):
+            others = [node for node in later_nodes.get(request.key, ()) if node != request.node]
+            later_nodes[request.key] = [request.node, *others]
+            target = _Target(
+                nodes=self._nodes,
+                node=request.node,
+                primaries=request.primaries or self._nodes[:3],
+                next_node=next(iter(others), ""),
+                is_write=request.is_write,
+                pause_s=max(_PAUSE_S, round(lease_s + 1)),
+                stall_s=_STALL_S if run.is_exact else _REAL_STALL_S,
+            )
+            targets.append(target)
+        return targets[::-1]
+
+
+def _place(choices: Sequence[_Choice], at: int) -> Placement:
+    return tuple(PlacedFault(fault, at, lasts_s) for fault, lasts_s in choices)
+
+
+@lru_cache(256)
+def _choose_faults(target: _Target, kinds: frozenset[str]) -> list[tuple[_Choice, ...]]:
+    """The faults of one request, the likeliest to show a mistake first."""
+    node, writes = target.node, target.is_write
+    lost, killed = _Choice(CallerFault.LOSE_REQUEST), _Choice(CallerFault.KILL)
+    others = [one for one in target.primaries if one != node]
+    splits = target.list_small_sides(node, target.next_node)
+    if writes and target.next_node:  # the write succeeds, and the next reader's side lacks it
+        opposite = target.list_small_sides(target.next_node, node)
+        splits += opposite[:1] or [target.split_off([target.next_node])]
+    notice = [_Choice(CallerFault.PAUSE, _NOTICE_S)] * (CallerFault.PAUSE in kinds)
+    lagging = target.next_node if target.next_node in others else others[-1]
+    loses_replies = writes or CallerFault.LOSE_REQUEST not in kinds
+    choices: list[tuple[_Choice, ...]] = [
+        *[(_Choice(Fault.of("lose-replies", node)),)] * loses_replies,
+        (lost,),
+        (killed,),
+        *[(killed, lost)] * writes,
+        (_Choice(CallerFault.PAUSE, target.pause_s),),
+        *((_Choice(split, _NOTICE_S + _LONG_S), *notice) for split in splits),
+        (_Choice(Fault.of("kill", node), _LONG_S),),
+        # The other primaries carry it out, and their acknowledgements are lost.
+        *[(_Choice(Fault.of("cut", others, node, one_way=True)),)]
+        * (writes or "split" not in kinds),
+        (_Choice(target.split_off([node])),),
+        (_Choice(Fault.of("delay", lagging if writes else node, delay_ms=_DELAY_MS), 1.0),),
+        (_Choice(_skew_clock(target, is_ahead=not writes), _LONG_S),),
+        (_Choice(Fault.of("pause", node), target.stall_s),),
+        *((_Choice(_aim_other_kind(kind, target), _LONG_S),) for kind in _other_kinds(kinds)),
+    ]
+    return [each for each in choices if each[0].fault.kind in kinds]
+
+
+def _choose_early_faults(target: _Target) -> list[Fault]:
+    """The faults that the nodes have noticed before the work, for the first request to a node."""
+    others = [one for one in target.primaries if one != target.node]
+    return [
+        *target.list_small_sides(target.node, target.next_node),
+        target.split_off([target.node]),
+        Fault.of("kill", target.node),
+        Fault.of("cut", target.node, others, one_way=True),
+        _skew_clock(target, is_ahead=True),
+        _skew_clock(target, is_ahead=False),
+    ]
+
+
+def _skew_clock(target: _Target, *, is_ahead: bool) -> Fault:
+    offset_s = _CLOCK_OFFSET_S if is_ahead else -_CLOCK_OFFSET_S
+    return Fault.of("clock", target.coordinator, offset_s=offset_s)
+
+
+def _other_kinds(kinds: frozenset[str]) -> list[str]:
+    return sorted(kinds - {*DEFAULT_KINDS, *CallerFault})
+
+
+def _aim_other_kind(kind: str, target: _Target) -> Fault:
+    return Fault.of(kind, target.nodes if kind == "ring" else target.coordinator)

@@ -1,0 +1,110 @@
+"""The settings of a search, and the rules for them that pytest's marker and the command share."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Self
+
+from chaos.clusters.simulated import why_not_simulated
+from chaos.errors import SettingError
+from chaos.faults.fault import Fault
+from chaos.faults.kinds import KINDS
+from chaos.testing.runs.cases import CallerFault
+from chaos.testing.runs.ports import BASE_PORTS
+from chaos.testing.search.placements import SEARCHED_KINDS
+from dynamo.core.typos import suspected_name
+
+NODES_MAX: Final = 20
+SEEDS_DEFAULT: Final = 20
+
+POSSIBLE_KINDS: Final = (
+    *(
+        name
+        for name in KINDS
+        if not (KINDS[name].toxic and why_not_simulated(Fault.of(name, "n1")))
+    ),
+    *(fault.kind for fault in CallerFault if fault is not CallerFault.KILL),
+)
+
+
+def _is_whole_in(least: int, most: int = 10**9) -> Callable[[Any], bool]:
+    return lambda value: type(value) is int and least <= value <= most
+
+
+def _is_duration(value: object) -> bool:
+    return isinstance(value, int | float) and not isinstance(value, bool) and 0 < value < 1e9
+
+
+_RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
+    "faults": (
+        lambda value: (
+            isinstance(value, list | tuple | set)
+            and bool(value)
+            and all(kind in POSSIBLE_KINDS for kind in value)
+        ),
+        f"a list with some of {', '.join(map(repr, POSSIBLE_KINDS))}; the other faults need the"
+        " real nodes of dynamo_cluster, and callers are killed with kill_caller=True",
+    ),
+    "kill_caller": (lambda value: type(value) is bool, "True or False"),
+    "nodes": (_is_whole_in(3, NODES_MAX), f"a whole number from 3 to {NODES_MAX}"),
+    "base_port": (_is_whole_in(BASE_PORTS[0], BASE_PORTS[-1]), f"a port up to {BASE_PORTS[-1]}"),
+    "pairs": (_is_whole_in(0), "a whole number from 0"),
+    "seeds": (_is_whole_in(0), "a whole number from 0"),
+    "budget_s": (_is_duration, "a number of seconds above 0"),
+    "timeout_s": (_is_duration, "a number of seconds above 0"),
+}
+"""For each argument of the marker `dynamo_faults`: its validator, and the valid values in words."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SearchSettings:
+    """How a test is searched.
+
+    Attributes:
+        faults: the kinds of fault to try.
+        kill_caller: also kill the application at each request.
+        base_port: the first of the fixed ports; 0 for any free ones.
+        pairs: how many pairs of faults to try.
+        seeds: how many random cases must pass, whatever the budget; None for `SEEDS_DEFAULT`
+            within the budget.
+        budget_s: the real time after which the search begins no further run.
+        timeout_s: how long a run may take, on the application's clock.
+        continues_after_failure: go on after a failure, to count all failing runs.
+    """
+
+    faults: Sequence[str] = SEARCHED_KINDS
+    kill_caller: bool = False
+    nodes: int = 5
+    base_port: int = 0
+    pairs: int = 40
+    seeds: int | None = None
+    budget_s: float = 90.0
+    timeout_s: float = 600.0
+    first_seed: int = 0
+    continues_after_failure: bool = False
+
+    @classmethod
+    def from_marker(cls, given: Mapping[str, Any]) -> Self:
+        """Raises `SettingError` for an unknown or invalid argument."""
+        for name, value in given.items():
+            if name not in _RULES:
+                meant = suspected_name(name, _RULES)
+                hint = f"did you mean {meant}?" if meant else f"it has {', '.join(_RULES)}"
+                raise SettingError(f"the marker dynamo_faults has no argument {name}; {hint}")
+            is_valid, valid = _RULES[name]
+            if not is_valid(value):
+                raise SettingError(f"{name} of dynamo_faults is {valid}, not {value!r:.60}")
+        return cls(**given)
+
+    def __post_init__(self) -> None:
+        if "ring" in self.faults:  # raises if the nodes are too few
+            Fault.of("ring", self.node_names).resolve_nodes(self.node_names)
+
+    @property
+    def kinds(self) -> frozenset[str]:
+        """All kinds of fault to try."""
+        return frozenset([*self.faults, *[CallerFault.KILL.kind] * self.kill_caller])
+
+    @property
+    def node_names(self) -> list[str]:
+        """n1, n2, ..."""
+        return [f"n{number + 1}" for number in range(self.nodes)]

@@ -1,0 +1,159 @@
+"""Searches a program in any language: its commands are a blocking test behind real ports."""
+
+import os
+import secrets
+import subprocess
+import tempfile
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import IO, Final
+
+from chaos.clusters.local.ports import HOST
+from chaos.errors import LabError, SettingError
+from chaos.testing.exec_command import name_variables
+from chaos.testing.runs.cases import Outcome, Run, parse_replay
+from chaos.testing.runs.failures import Hang
+from chaos.testing.runs.fixture import SimulationFixture
+from chaos.testing.runs.forks import read_real_clock_s
+from chaos.testing.runs.injector import FaultInjector
+from chaos.testing.runs.runner import Runner
+from chaos.testing.runs.stage import Stage
+from chaos.testing.search import report
+from chaos.testing.search.search import Coverage, Search
+from chaos.testing.search.settings import SearchSettings
+from dynamo.terminal.text import escaped
+
+_OUTPUT_BYTES_MAX: Final = 4000
+"""How much of the end of a failing run's output is shown."""
+
+
+class CommandFailed(Exception):
+    """A command has exited with another status than 0."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CommandTest:
+    """A `stage.Test` of commands. `setup` and `check` are lines for the shell, or empty."""
+
+    work: Sequence[str]
+    setup: str = ""
+    check: str = ""
+
+    def __call__(self, stage: Stage) -> Outcome:
+        assert stage.fixture is not None
+        with tempfile.TemporaryFile() as output:
+            outcome = self._run_commands(stage.fixture, output)
+            size_bytes = os.fstat(output.fileno()).st_size
+            tail = os.pread(
+                output.fileno(), _OUTPUT_BYTES_MAX, max(0, size_bytes - _OUTPUT_BYTES_MAX)
+            )
+        return replace(outcome, display=tail.decode(errors="replace"))
+
+    def _run_commands(self, cluster: SimulationFixture, output: IO[bytes]) -> Outcome:
+        variables = os.environ | name_variables(
+            map(cluster.url, cluster.nodes),
+            map(cluster.redis_url, cluster.nodes),
+            _serve_callback(lambda: cluster.send_order(FaultInjector.end_work)),
+        )
+        step = "the setup"
+
+        def run(command: Sequence[str]) -> int:
+            try:
+                return subprocess.call(
+                    command, env=variables, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+                )
+            except OSError as error:
+                raise SettingError(f"cannot run {command[0]}: {error.strerror}") from None
+
+        try:
+            if not (status := run(["sh", "-c", self.setup]) if self.setup else 0):
+                step = "the work"
+                status = cluster.under_faults(lambda: run(self.work))
+                if self.check:
+                    step = "the check"
+                    status = run(["sh", "-c", self.check])
+        except Hang:
+            return Outcome(Hang(f"{step} has not ended in time"), (Hang.__name__, step))
+        if not status:
+            return Outcome()
+        how = f"exited with status {status}" if status > 0 else f"died of signal {-status}"
+        return Outcome(CommandFailed(f"{step} {how}"), (CommandFailed.__name__, step, how))
+
+
+def _serve_callback(work: Callable[[], object]) -> str:
+    """Serve a URL that calls `work`, for as long as this process lives. See `exec_command`."""
+    path = f"/{secrets.token_hex(8)}"
+
+    class Handler(BaseHTTPRequestHandler):
+        timeout = 10
+
+        def do_GET(self) -> None:
+            status, text = (200, "recovered") if self.path == path else (404, "not found")
+            try:
+                if status == 200:
+                    work()
+            except LabError as error:
+                status, text = 503, str(error)
+            with suppress(OSError):
+                self.send_response(status)
+                self.send_header("Content-Length", str(len(body := f"{text}\n".encode())))
+                self.end_headers()
+                self.wfile.write(body)
+
+        do_POST = do_PUT = do_GET
+
+        def log_message(self, *_: object) -> None:
+            """Nothing is logged."""
+
+    server = HTTPServer((HOST, 0), Handler, bind_and_activate=False)
+    server.socket.bind(server.server_address)  # `server_bind` would ask the resolver for our name
+    server.server_activate()
+    threading.Thread(target=server.serve_forever, args=(3600,), daemon=True).start()
+    return f"http://{HOST}:{server.socket.getsockname()[1]}{path}"
+
+
+@dataclass(frozen=True, slots=True)
+class CommandVerdict:
+    """The result of a search: its report, and the failing run if there is one."""
+
+    text: str
+    failed: Run | None = None
+
+
+def search_commands(
+    test: CommandTest,
+    settings: SearchSettings,
+    *,
+    replay: str | None,
+    format_command: Callable[[str], str],
+    show_progress: Callable[[Coverage], None],
+) -> CommandVerdict:
+    """Search, or only run `replay`. `format_command` makes the command for a replay string.
+
+    Raises:
+        LabError: the commands cannot be searched.
+    """
+    with Runner(settings.node_names, settings.base_port, is_mortal=settings.kill_caller) as runner:
+        runner.use_real_ports("it is a command")
+        search = Search(lambda *case: runner.run(test, *case), settings, read_real_clock_s)
+        search.on_run = lambda: show_progress(search.coverage)
+        if replay is not None:
+            failed = search.run(parse_replay(replay, settings.node_names)[0])
+            if not failed.error:
+                return CommandVerdict(f"No failure: {report.describe_passed_replay(failed)}")
+        elif not (found := search.find_failure()):
+            summary = report.format_coverage(search.coverage, settings.budget_s)
+            return CommandVerdict(report.wrap(f"No failure: {summary}"))
+        else:
+            failed = found
+        finding = search.shrink_failure(failed, shrinks=replay is None)
+    text = report.format_failure(
+        finding, search.coverage, format_command(finding.run.replay_string)
+    )
+    if output := str(finding.run.outcome.display or "").strip():
+        lines = "\n".join(f"    {escaped(line)}" for line in output.splitlines())
+        text = f"The output of the failing run ends with:\n\n{lines}\n\n{text}"
+    return CommandVerdict(text, finding.run)

@@ -1,0 +1,129 @@
+"""Faults of the application itself, on virtual time and behind real ports."""
+
+import asyncio
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+import redis
+import redis.asyncio
+
+from tests.simulation.applications.running import passes
+
+pytestmark = pytest.mark.slow
+
+both_ways = pytest.mark.parametrize("real_ports", [False, True], ids=["virtual", "real"])
+
+
+@both_ways
+def test_a_lost_request_has_no_effect_and_the_next_one_works(real_ports):
+    async def test(cluster):
+        async with redis.asyncio.from_url(cluster.redis_url("n1")) as store:
+
+            async def count():
+                with pytest.raises(redis.ConnectionError):
+                    await store.incr("n")
+                return await store.incr("n")
+
+            assert await cluster.under_faults(count()) == 1
+
+    passes(test, "lose-request at 1", real_ports=real_ports)
+
+
+@both_ways
+def test_a_lock_expires_while_its_holder_is_paused_and_no_timeout_of_the_holder_does(real_ports):
+    async def test(cluster):
+        url, events = cluster.redis_url("n1"), []
+        # On real time, the pause must not take as long as the timeout, however slow the machine.
+        timeout_s = 150 if real_ports else 1
+
+        async def work(name):
+            async with redis.asyncio.from_url(url, socket_timeout=timeout_s) as store:
+                while name == "second" and not events:  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+                while not await store.set("lock", name, nx=True, ex=10):  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+                events.append(f"{name} has the lock")
+                await store.set("owner", name)
+                events.append(f"{name} has written")
+
+        await cluster.under_faults(work("first"), work("second"))
+        assert events[1:] == ["second has the lock", "second has written", "first has written"]
+
+    done = passes(test, "pause-caller at 2 for 15s", real_ports=real_ports)
+    assert done.affected_requests == [done.work[1]]
+
+
+@both_ways
+def test_a_killed_coroutine_runs_no_finally_and_its_last_request_counts(real_ports):
+    async def test(cluster):
+        events = []
+        async with redis.asyncio.from_url(cluster.redis_url("n1")) as store:
+
+            async def work():
+                try:
+                    await asyncio.gather(store.set("lock", 1))
+                    return "done"
+                finally:
+                    events.append("finally")
+
+            assert await cluster.under_faults(work()) is None
+            await asyncio.sleep(0.1)
+            assert (await store.get("lock"), events) == (b"1", [])
+
+    passes(test, "kill-caller at 1", real_ports=real_ports)
+
+
+def test_on_virtual_time_the_other_callers_outlive_a_kill():
+    async def test(cluster):
+        async def count():
+            async with redis.asyncio.from_url(cluster.redis_url("n1")) as store:
+                await store.incr("n")
+                return "done"
+
+        assert {*await cluster.under_faults(count(), count())} == {None, "done"}
+
+    passes(test, "kill-caller at 1")
+
+
+@pytest.mark.parametrize("where", ["itself", "pool", "process"])
+def test_a_killed_function_runs_no_finally_and_neither_does_what_it_started(where):
+    def test(cluster):
+        url = cluster.redis_url("n1")
+        store = redis.from_url(url)
+
+        def lock():
+            try:
+                store.set("lock", 1)
+            finally:
+                store.delete("lock")
+
+        program = f"import redis; s = redis.from_url({url!r}); s.set('lock', 1); s.delete('lock')"
+        work = {
+            "itself": lock,
+            "pool": lambda: ThreadPoolExecutor().submit(lock).result(),
+            "process": lambda: subprocess.run([sys.executable, "-c", program], check=False),
+        }
+        assert cluster.under_faults(work[where]) is None
+        time.sleep(0.2)
+        assert store.get("lock") == b"1"
+
+    passes(test, "kill-caller at 1", real_ports=True)
+
+
+@both_ways
+def test_a_fault_names_the_line_that_sent_its_request(real_ports):
+    async def count(store):
+        await store.get("n")
+        with suppress(redis.RedisError):
+            await store.incr("n")
+
+    async def test(cluster):
+        async with redis.asyncio.from_url(cluster.redis_url("n1")) as store:
+            await cluster.under_faults(count(store))
+
+    done = passes(test, "lose-replies n1 at 2", real_ports=real_ports)
+    assert done.spans[0].line == f"test_callers.py:{count.__code__.co_firstlineno + 3}"

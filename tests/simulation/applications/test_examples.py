@@ -1,0 +1,84 @@
+"""The examples of the search, in the README, the manual and `docs/examples`."""
+
+import re
+import shlex
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+from tests.simulation.applications.running import ROOT, pytest_in
+
+pytestmark = pytest.mark.slow
+
+MANUAL = (ROOT / "docs/learn/your-tests.md").read_text()
+AMPLE = "--dynamo-budget=9000"
+"""So that a slow machine leaves nothing out."""
+
+
+def test_the_shop_has_three_mistakes_that_replay_in_another_process(tmp_path):
+    options = ["-o", f"cache_dir={tmp_path}", AMPLE]
+    said = pytest_in(ROOT, "docs/examples", "-k", "mistaken", *options, PYTHONHASHSEED="1")
+    assert "3 failed" in said, said
+    assert said.count("This run replays exactly") == 3
+
+    command = shlex.split(re.findall(r"^    pytest (.*)", said, re.M)[0])
+    replayed = pytest_in(ROOT, *command, *options, PYTHONHASHSEED="2")
+    assert "1 failed" in replayed
+    assert "Its trace is the recorded one." in replayed
+
+    missed = pytest_in(ROOT, command[0], "--dynamo-replay=0: kill n1 at 999 for 1s", *options)
+    assert "the replay passed; its faults affected 0 requests" in missed
+
+    again = pytest_in(ROOT, command[0], *options)
+    assert "as in the last session" in again
+
+
+@pytest.mark.parametrize("seeds", [5, pytest.param(100, marks=pytest.mark.thorough)])
+def test_the_fixed_shop_passes(seeds):
+    options = [f"--dynamo-seeds={seeds}", "-pno:cacheprovider", AMPLE]
+    said = pytest_in(ROOT, "docs/examples", "-k", "fixed", *options)
+    assert said.count("every single fault") == said.count(f"{seeds} seeds passed") == 3, said
+
+
+def test_the_first_test_of_the_manual_fails_and_its_fix_passes(tmp_path):
+    test, fix, *_ = re.findall(r"```python\n(.*?)```", MANUAL, re.S)
+    (tmp_path / "test_cart.py").write_text(test)
+    fixed = re.sub(r" *carts = .*\n", textwrap.indent(fix, " " * 8), test)
+    (tmp_path / "test_fixed.py").write_text(fixed)
+    said = pytest_in(tmp_path, "--dynamo-seeds=5", AMPLE)
+    assert "1 failed, 1 passed" in said, said
+    assert re.findall(r"async with dynamo_cluster.*", MANUAL)[0] in said
+
+
+def test_the_test_of_the_readme_finds_a_split(tmp_path):
+    [test] = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S)
+    (tmp_path / "test_cart.py").write_text(test)
+    said = pytest_in(tmp_path, AMPLE)
+    assert re.search(r"--dynamo-replay='0: split", said), said
+
+
+@pytest.mark.parametrize(
+    ("folder", "fault"), [("flask_coupons", "split"), ("django_prices", "lose-request")]
+)
+def test_a_framework_example_fails_until_it_is_fixed(folder, fault):
+    options = ["--dynamo-seeds=5", "-pno:cacheprovider", "-rA", AMPLE]
+    said = pytest_in(ROOT, f"docs/examples/{folder}", *options, plugins=["pytest_django.plugin"])
+    assert re.search(r"FAILED .*\[mistaken\]", said), said
+    assert re.search(r"\[fixed\]: every single fault", said), said
+    assert f"--dynamo-replay='0: {fault}" in said
+
+
+@pytest.mark.parametrize(("variant", "status"), [("mistaken", 1), ("fixed", 0)])
+def test_the_javascript_example_fails_until_it_is_fixed(variant, status):
+    [line] = re.findall(r"^dynamo chaos search .*", MANUAL, re.M)
+    words = shlex.split(line.replace("mistaken", variant))
+    done = subprocess.run(
+        [sys.executable, "-m", *words[:3], "--pairs=5", "--seeds=5", "--budget=9000", *words[3:]],
+        cwd=ROOT / "docs/examples/javascript_orders",
+        capture_output=True,
+        text=True,
+    )
+    assert done.returncode == status, done.stdout + done.stderr
+    assert ("every single fault", "lose-replies n1 at 1")[status] in done.stdout

@@ -1,0 +1,123 @@
+"""`dynamo chaos search`, with the store's own command line and a shell as the application."""
+
+import contextlib
+import os
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from chaos.clusters.local.ports import free_base_port
+
+pytestmark = pytest.mark.slow
+
+SEARCH = [sys.executable, "-m", "dynamo", "chaos", "search"]
+BRIEF = ["--nodes", "3", "--fault", "lose-replies", "--pairs", "0", "--seeds", "0"]
+
+CLIENT = """
+import os, socket, sys
+port = int(os.environ["DYNAMO_REDIS_URLS"].split(",")[0].rpartition(":")[2])
+with socket.create_connection(("127.0.0.1", port)) as node:
+    node.sendall(" ".join(sys.argv[1:]).encode() + b"\\r\\n")
+    print(node.recv(99).split()[-1].decode())
+"""
+SEND = f"{shlex.quote(sys.executable)} -S client.py"
+
+
+@pytest.fixture
+def search(tmp_path):
+    (tmp_path / "client.py").write_text(CLIENT)
+
+    def run(*words):
+        done = subprocess.run([*SEARCH, *words], cwd=tmp_path, capture_output=True, text=True)
+        return done.returncode, done.stdout + done.stderr
+
+    return run
+
+
+def test_the_check_is_the_verdict_and_the_printed_command_replays_it(search):
+    steps = ["--setup", f"{SEND} SET n 5", "--check", f"n=$({SEND} GET n); echo $n; [ $n = 6 ]"]
+    status, said = search(*BRIEF, *steps, "--", "sh", "-c", f"{SEND} INCR n || {SEND} INCR n")
+    assert status == 1, said
+    assert "\n    7\n" in said
+    command = shlex.split(said.partition("    dynamo chaos search ")[2].splitlines()[0])
+    assert "0: lose-replies n1 at 1" in command
+    assert search(*command)[0] == 1
+
+    status, said = search(*BRIEF, *steps, "--", "sh", "-c", f"{SEND} SET n 6; exit 3")
+    assert status == 0, said
+    assert "every single fault at 1 request" in said
+
+
+def test_without_a_check_the_work_is_the_verdict_and_can_end_the_faults_itself(search):
+    assert search(*BRIEF, "--", *shlex.split(SEND), "INCR", "n")[0] == 1
+    recover = "import os, urllib.request as u; u.urlopen(os.environ['DYNAMO_RECOVER_URL'])"
+    work = f"{SEND} INCR n; {shlex.join([sys.executable, '-c', recover])} && {SEND} GET n"
+    status, said = search("--replay", "0: kill n1 at 1 for 900s", "--", "sh", "-c", work)
+    assert status == 0, said
+
+
+def test_a_killed_command_sends_nothing_more(search):
+    work = f"trap '{SEND} DEL lock' EXIT; {SEND} SET lock 1"
+    check = f"{SEND} EXISTS lock | grep -x :0"
+    status, said = search(*BRIEF, "--kill-caller", "--check", check, "--", "sh", "-c", work)
+    assert status == 1, said
+    assert "kill-caller at 1" in said
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "message"),
+    [
+        (["--", "true"], 125, "sent no request"),
+        (["--", "false"], 125, "fails without any fault"),
+        (["--setup", "exit 4", "--", "true"], 125, "the setup exited with status 4"),
+        (["--", "no-such-program"], 127, "there is no program"),
+        (["--kill-caller", "--", "true"], 2, "needs --check"),
+        (["--replay", "kill n1", "--", "true"], 2, "is not a run"),
+    ],
+)
+def test_what_proves_nothing_gives_no_verdict(search, words, status, message):
+    said = search(*words)
+    assert said[0] == status, said
+    assert message in " ".join(said[1].split())
+
+
+def find_processes(mark):
+    found = []
+    for folder in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            found += [folder.name] * (mark.encode() in (folder / "environ").read_bytes())
+    return found
+
+
+def wait_until(holds):
+    deadline_s = time.monotonic() + 200
+    while not holds():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.05)
+
+
+@pytest.mark.parametrize("end", ["SIGINT", "SIGTERM", "SIGKILL", "hang", "crash"])
+def test_no_process_and_no_port_stays_behind(tmp_path, end):
+    base_port, mark = free_base_port(3), f"search-{os.getpid()}-{end}"
+    daemon = "" if end in ("SIGKILL", "crash") else "setsid sleep 900 &"
+    last = "kill -9 $PPID; sleep 900" if end == "crash" else "sleep 900"
+    work = f"trap '' INT TERM; (sleep 900 &); {daemon} touch started; {last}"
+    timeout = ["--timeout", "5" if end == "hang" else "600"]
+    with subprocess.Popen(
+        [*SEARCH, "--nodes", "3", "--base-port", str(base_port), *timeout, "--", "sh", "-c", work],
+        cwd=tmp_path,
+        env=os.environ | {"MARK": mark},
+        stdout=subprocess.DEVNULL,
+    ) as process:
+        wait_until((tmp_path / "started").exists)
+        if end.startswith("SIG"):
+            process.send_signal(signal.Signals[end])
+        assert process.wait() == {"SIGINT": 130, "SIGTERM": 143, "SIGKILL": -9}.get(end, 125)
+    wait_until(lambda: not find_processes(mark))
+    socket.create_server(("127.0.0.1", base_port)).close()

@@ -1,0 +1,134 @@
+"""Which runs a search makes and what it says of them, with a model in place of the nodes."""
+
+from itertools import count
+
+import pytest
+
+from chaos.simulation.requests import SeenRequest
+from chaos.testing.runs.cases import CallerFault, Case, FaultInterval, Outcome, Run, parse_replay
+from chaos.testing.search.placements import SEARCHED_KINDS, Planner
+from chaos.testing.search.report import format_coverage
+from chaos.testing.search.search import Search
+from chaos.testing.search.settings import POSSIBLE_KINDS, SearchSettings
+
+NODES = SearchSettings().node_names
+BASELINE = Case(0)
+
+
+def make_run(texts, case=BASELINE, *, fails=False, **fields):
+    """`texts` are such as "n1 PUT cart". Every fault of the case lasts throughout."""
+    work = [
+        SeenRequest(
+            **{"sent_s": at, "primaries": ("n1", "n2", "n3"), "is_answered": True} | fields,
+            node=node,
+            text=f"{verb} {key}",
+            key=key,
+            is_write=verb == "PUT",
+        )
+        for at, (node, verb, key) in enumerate(map(str.split, texts))
+    ]
+    return Run(
+        case=case,
+        requests=work,
+        work=work,
+        work_intervals_s=[(0, 1)],
+        spans=[
+            FaultInterval(one.fault, 0, placed=one)
+            for one in case.faults
+            if one.at_request <= len(work)
+        ],
+        digest="ab",
+        outcome=Outcome(AssertionError(), ("AssertionError",)) if fails else Outcome(),
+    )
+
+
+def singles(texts, kinds=SEARCHED_KINDS, nodes=NODES, **fields):
+    return Planner(nodes, kinds).list_singles(make_run(texts, **fields))
+
+
+@pytest.mark.parametrize("kind", [*POSSIBLE_KINDS, CallerFault.KILL.kind])
+@pytest.mark.parametrize("nodes", [NODES[:4], NODES])
+def test_each_kind_is_tried_at_each_request_and_can_be_replayed(kind, nodes):
+    placements = singles(["n1 GET a", "n1 PUT a", "n4 GET a"], [kind], nodes)
+    assert {each[0].fault.kind for each in placements} == {kind}
+    assert {each[0].at_request for each in placements} >= {1, 2, 3}
+    for each in placements:
+        assert parse_replay(str(Case(0, each)), nodes)[0].faults == each
+
+
+def test_splits_follow_the_primaries_and_the_next_reader():
+    splits = [each[0] for each in singles(["n4 PUT a", "n2 GET a"], ["split"])]
+    sides = {one.fault.groups[0] for one in splits if one.at_request == 1}
+    assert sides == {("n1", "n4"), ("n4", "n5"), ("n4",), ("n2", "n5")}
+    assert any(one.at_request == 0 for one in splits)
+
+
+def test_placements_that_cannot_differ_are_left_out():
+    assert "lose-replies" not in {each[0].fault.kind for each in singles(["n1 GET a"])}
+    assert singles(["n1 PUT a"] * 5, sent_s=0) == singles(["n1 PUT a"])
+
+
+def test_a_pause_outlasts_the_locks_that_were_taken():
+    [[pause]] = singles(["n1 PUT lock"], ["pause-caller"], lease_s=30)
+    assert pause.lasts_s > 30
+
+
+def test_each_different_request_is_tried_before_the_repetitions_of_a_loop():
+    loop = [f"n1 PUT item{number}" for number in range(50)]
+    first = singles([*loop, "n1 PUT total"])[:25]
+    assert {each[0].at_request for each in first} == {0, 1, 51}
+
+
+def search(model, **settings):
+    """Each run takes one second."""
+    seconds = count()
+    found = Search(lambda case, _: model(case), SearchSettings(**settings), lambda: next(seconds))
+    return found, found.find_failure()
+
+
+def test_a_request_that_only_a_fault_brings_about_gets_every_fault():
+    def model(case):
+        faults = [str(one.fault) for one in case.faults]
+        texts = ["n1 PUT a", "n2 PUT a"] if "kill n1" in faults else ["n1 PUT a"]
+        return make_run(texts, case, fails={"kill n1", "kill n2"} <= {*faults})
+
+    _, failed = search(model, pairs=0, seeds=0)
+    assert str(failed.case).endswith("kill n2 at 2 for 5s")
+
+
+def test_a_pass_says_what_it_covered():
+    cases = []
+    done, failed = search(
+        lambda case: cases.append(case) or make_run(["n1 PUT a"] * 2, case), budget_s=999
+    )
+    text, coverage = format_coverage(done.coverage, 999), done.coverage
+    assert failed is None
+    assert (
+        len({*cases}) == len(cases) == 1 + coverage.singles.done + 40 + 20 + coverage.seeds.missed
+    )
+    assert text.startswith("every single fault at each of 2 requests")
+    assert text.endswith(f"40 of {coverage.pairs.planned} pairs, and 20 seeds passed.")
+
+
+def test_a_search_that_its_budget_cuts_short_says_what_it_left_out():
+    done, _ = search(lambda case: make_run(["n1 PUT a"] * 100, case), budget_s=30)
+    text = format_coverage(done.coverage, 30)
+    assert done.coverage.runs == 30
+    assert f"29 of {done.coverage.singles.planned:,} single faults at 3 of 100 requests" in text
+    assert "0 of 20 seeds" in text
+    assert "cut the search short" in text
+
+
+def test_seeds_that_were_asked_for_run_whatever_the_budget():
+    done, _ = search(lambda case: make_run(["n1 PUT a"] * 9, case), budget_s=1, seeds=50)
+    assert done.coverage.seeds.done == 50
+
+
+def test_a_fault_whose_request_never_came_is_not_claimed():
+    def model(case):
+        return make_run(["n1 PUT a"] * (1 if case.faults else 2), case)
+
+    done, _ = search(model, budget_s=999, seeds=0)
+    text = format_coverage(done.coverage, 999)
+    assert "every single fault" not in text
+    assert "at 1 of 2 requests" in text
