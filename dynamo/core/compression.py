@@ -6,6 +6,7 @@ The zeros are padding, which keeps a body from shrinking more than `COMPRESSION_
 So pages, batches and messages, which are limited by their stored size, stay limited when decoded.
 """
 
+import threading
 from typing import Final
 
 import zstandard
@@ -28,9 +29,20 @@ SAVINGS_FIELD_BYTES: Final = 4
 _ZSTD_LEVEL: Final = 1
 
 
+class _Coders(threading.local):
+    """Kept, since making one costs as much as using it on a small body. None is thread-safe."""
+
+    def __init__(self) -> None:
+        self.compress = zstandard.ZstdCompressor(_ZSTD_LEVEL).compress
+        self.decompress = zstandard.ZstdDecompressor().decompress
+
+
+_CODERS: Final = _Coders()
+
+
 def compressed(body: bytes) -> bytes | None:
     """Compress a body within the size bounds above. Returns None unless that saves a quarter."""
-    frame = zstandard.compress(body, _ZSTD_LEVEL).ljust(len(body) // COMPRESSION_RATIO_MAX, b"\0")
+    frame = _CODERS.compress(body).ljust(len(body) // COMPRESSION_RATIO_MAX, b"\0")
     saved = len(body) - len(frame) - SAVINGS_FIELD_BYTES
     return frame + saved.to_bytes(SAVINGS_FIELD_BYTES) if 4 * saved >= len(body) else None
 
@@ -47,6 +59,6 @@ def decompressed(stored: bytes) -> bytes:
     try:
         if zstandard.frame_content_size(stored) != size_bytes:
             raise CodecError(f"a compressed body does not have the {size_bytes} bytes it claims")
-        return zstandard.decompress(stored)
+        return _CODERS.decompress(stored)
     except zstandard.ZstdError as error:
         raise CodecError(f"a compressed body is damaged: {error}") from error

@@ -13,7 +13,13 @@ from hypothesis import strategies as st
 from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.core import codec
 from dynamo.core.codec import decode_value, encode_siblings, encode_value, uncompressed_bytes
-from dynamo.core.compression import BODY_BYTES_MAX, BODY_BYTES_MIN, COMPRESSION_RATIO_MAX
+from dynamo.core.compression import (
+    BODY_BYTES_MAX,
+    BODY_BYTES_MIN,
+    COMPRESSION_RATIO_MAX,
+    compressed,
+    decompressed,
+)
 from dynamo.core.conflicts import apply_policy
 from dynamo.core.dumps.states import checked_states
 from dynamo.core.ids import Key, encode_key
@@ -125,3 +131,11 @@ def test_a_dumped_key_may_not_expand_beyond_a_page():
     large = encode_value(Value(body=bytes(BODY_BYTES_MAX)), compress=True)
     with pytest.raises(BadRequest, match="bytes"):
         checked_states([KEY], [encode_siblings(state_of(*[large] * 1025))], 5)
+
+
+def test_a_damaged_body_does_not_harm_the_next_one():
+    """The decompressor is kept from one body to the next."""
+    stored = compressed(TEXT.body)
+    with pytest.raises(CodecError):
+        decompressed(stored[:8] + bytes(len(stored) - 12) + stored[-4:])
+    assert decompressed(stored) == TEXT.body
