@@ -105,15 +105,12 @@ class OutgoingConnection(PeerConnection):
         self.node = node
         self.is_announced = False
         self.handshake_done: asyncio.Future[PeerError | None] = loop.create_future()
-        # By call id: the callback, the deadline and the expected replies. Ids up to _written_id
-        # were passed to the transport.
+        # By call id: the callback, the deadline and the expected replies.
         self._calls: dict[int, tuple[OnReply[Any], float, frozenset[type[Reply]]]] = {}
         self._last_id = 0
-        self._written_id = 0
         self._sweep_at_s = math.inf
         self._sweep_timer: asyncio.TimerHandle | None = None
-        self._outbox_bytes = 0
-        self._buffer_free_bytes = owner.limits.write_buffer_bytes_max
+        self._unsent_bytes_max = owner.limits.write_buffer_bytes_max
         self._hello_s = 0.0
         self._is_peer_stopping = False
         self._level_max = 1
@@ -176,7 +173,7 @@ class OutgoingConnection(PeerConnection):
             or timeout_s <= 0
             or request.level > self._level_max
             or len(self._calls) >= self._calls_max
-            or (self._outbox_bytes >= self._buffer_free_bytes and self._is_full())
+            or (self._unsent_bytes >= self._unsent_bytes_max and self._is_full())
         ):
             self._loop.call_soon(self._deliver, on_reply, self._send_error(request, timeout_s))
             return
@@ -196,28 +193,20 @@ class OutgoingConnection(PeerConnection):
         deadline_s = now_s + timeout_s
         self._calls[call_id] = (on_reply, deadline_s, request.replies)
         self.write(frame)
-        self._outbox_bytes += len(frame)
         if deadline_s < self._sweep_at_s:
             self._sweep_by(deadline_s)
 
-    def flush(self) -> None:
-        super().flush()
-        if not self._outbox:
-            self._written_id = self._last_id
-            self._outbox_bytes = 0
-            self._update_buffer_space()
+    @property
+    def _written_id(self) -> int:
+        """The last call that was passed to the transport. The outbox has a frame for each other."""
+        return self._last_id - len(self._outbox)
 
     def _is_full(self) -> bool:
         """Whether too many bytes wait for the peer, by the current state of the transport."""
-        self._update_buffer_space()
-        return self._outbox_bytes >= self._buffer_free_bytes
-
-    def _update_buffer_space(self) -> None:
         if self._transport is not None:
             waiting_bytes = self._transport.get_write_buffer_size()
-            self._buffer_free_bytes = (
-                self._caller_owner.limits.write_buffer_bytes_max - waiting_bytes
-            )
+            self._unsent_bytes = waiting_bytes + sum(map(len, self._outbox))
+        return self._unsent_bytes >= self._unsent_bytes_max
 
     def _send_error(self, request: Request[Any], timeout_s: float) -> PeerError | RequestError:
         if self._ended:
@@ -230,11 +219,8 @@ class OutgoingConnection(PeerConnection):
             return PeerUnreachable(f"{self.node} runs an older program")
         return Overloaded(
             f"{len(self._calls)} calls to {self.node} are unanswered,"
-            f" {self._outbox_bytes + self._transport_bytes()} bytes unread"
+            f" {self._unsent_bytes} bytes unread"
         )
-
-    def _transport_bytes(self) -> int:
-        return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     def handle_frames(self, bodies: list[Body]) -> None:
         now_s = self._loop.time()

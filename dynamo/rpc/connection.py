@@ -118,6 +118,8 @@ class PeerConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._ended = False
         self._outbox: list[bytes] = []
+        # What the transport still held after the last flush, plus the outbox.
+        self._unsent_bytes = 0
         self.lost: asyncio.Future[None] = loop.create_future()
         self.address = "?"
         self.proven: str | None = None
@@ -183,6 +185,7 @@ class PeerConnection(asyncio.Protocol):
         if not self._outbox:
             self._loop.call_soon(self.flush)
         self._outbox.append(frame)
+        self._unsent_bytes += len(frame)
 
     def flush(self) -> None:
         """Pass the frames of this tick to the transport."""
@@ -191,9 +194,10 @@ class PeerConnection(asyncio.Protocol):
         if not outbox or transport is None or self._ended or transport.is_closing():
             return
         self._outbox = []
-        data = outbox[0] if len(outbox) == 1 else b"".join(outbox)
+        data = b"".join(outbox)
         transport.write(data)
         self._owner.bytes_out += len(data)
+        self._unsent_bytes = transport.get_write_buffer_size()
 
     def close(self) -> None:
         """End after sending what was written; process nothing more."""

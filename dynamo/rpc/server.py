@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Set
 from dataclasses import dataclass
 from functools import partial
+from itertools import repeat
 from typing import Any
 
 from dynamo.core.ids import Address, NodeId
@@ -156,6 +157,7 @@ class _PeerConnection(PeerConnection):
         # Bytes left for replies before the next flush. The last reply may exceed it.
         self._buffer_free_bytes = server.limits.reply_buffer_bytes_max
         self._id_holder: NodeIdHolder | None = None
+        self._node = NodeId("")  # the peer, after the handshake
         self._send_times = SendTimeEstimator(0.0)
         self._handshake_timer: asyncio.TimerHandle | None = None
         self._has_sent_request = False
@@ -166,12 +168,6 @@ class _PeerConnection(PeerConnection):
         self._is_paused = False
         self._is_writing_paused = False
         self._is_resuming = False
-
-    @property
-    def _node(self) -> NodeId:
-        """The peer; only after the handshake."""
-        assert self._id_holder is not None
-        return self._id_holder.node
 
     # -- handshake --
 
@@ -195,7 +191,7 @@ class _PeerConnection(PeerConnection):
             claim = NodeIdHolder(node=node, process=process, heard_s=now_s, end=self.abort)
             rival = self._server.instances.enter(claim)
             if rival is None:
-                self._id_holder = claim
+                self._id_holder, self._node = claim, node
                 self._send_times = SendTimeEstimator(now_s)
                 self.write(identity.welcome(node, standing))
                 self._server.on_hello(node, process.start)
@@ -229,9 +225,10 @@ class _PeerConnection(PeerConnection):
         self._id_holder.heard_s = now_s
         if self._server.closed:
             return
-        self._backlog.extend([(now_s, body) for body in bodies])
+        self._backlog.extend(zip(repeat(now_s), bodies))
         self._handle_backlog()
-        self._update_reading()
+        if self._backlog:
+            self._update_reading()
 
     def _handle_backlog(self) -> None:
         """Handle waiting requests, as far as the limits allow."""
@@ -327,10 +324,11 @@ class _PeerConnection(PeerConnection):
         super().flush()
         if self._transport is None or self._ended:
             return
-        waiting_bytes = self._transport.get_write_buffer_size()
         # At least one reply may always be written; `pause_writing` tells when the transport is
         # full.
-        self._buffer_free_bytes = max(self._server.limits.reply_buffer_bytes_max - waiting_bytes, 1)
+        self._buffer_free_bytes = max(
+            self._server.limits.reply_buffer_bytes_max - self._unsent_bytes, 1
+        )
         if self._is_paused:
             self._update_reading()
 
