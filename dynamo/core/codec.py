@@ -53,6 +53,7 @@ from dynamo.core.packed_items import items_in
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import (
     EMPTY,
+    WHOLE_CONTEXT_ACTORS_MAX,
     Context,
     DottedVersionVector,
     Encoded,
@@ -542,14 +543,11 @@ def bind_context(encoded: bytes, key_hash: bytes) -> bytes:
 
 def encoded_context_of(state: Siblings, key_hash: bytes = b"") -> bytes:
     """The encoded context of a state, bound to its key if `key_hash` is given (`bind_context`)."""
-    if len(state.entries) != 1:
+    if len(state.entries) > WHOLE_CONTEXT_ACTORS_MAX:
         return bind_context(encode_context(state.context()), key_hash)
-    [(actor, (counter, _))] = state.entries.items()
-    payload = (
-        (key_hash and _BOUND_CONTEXT_VERSION + key_hash)
-        + _WHOLE
-        + _CONTEXT_ENTRY.pack(actor, counter)
-    )
+    payload = (key_hash and _BOUND_CONTEXT_VERSION + key_hash) + _WHOLE
+    for actor, (counter, _) in sorted(state.entries.items()):
+        payload += _CONTEXT_ENTRY.pack(actor, counter)
     return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
 
 
@@ -620,13 +618,15 @@ def encode_value(value: Value, *, compress: bool = False, policy: Conflicts | No
         head = (*head[:-1], value.expires_at_ms, len(state), deleted)
     # The body is appended, not packed: msgpack's buffer never shrinks, so it would stay as large as
     # the largest body.
-    packed = _with_policy(_pack_head(head), value.policy if policy is None else policy)
+    packed: bytes = _pack_head(head)
+    if (policy := value.policy if policy is None else policy) is not None:
+        packed = _with_policy(packed, policy)
     return b"".join((_U32.pack(len(packed)), packed, state, body))
 
 
-def _with_policy(head: bytes, policy: Conflicts | None) -> bytes:
+def _with_policy(head: bytes, policy: Conflicts) -> bytes:
     """Record a conflict policy in a packed head, unless its content type has over 255 bytes."""
-    if policy is None or (form := head[1]) > _STR_8:
+    if (form := head[1]) > _STR_8:
         return head
     size, start = (head[2], 3) if form == _STR_8 else (form & 0x1F, 2)
     wide = _SIBLINGS_FORM if policy is Conflicts.SIBLINGS else _LATEST_FORM
@@ -654,7 +654,9 @@ def with_times(value: Encoded, modified_at_ms: int, expires_at_ms: int | None) -
     head_end = _U32_BYTES + _length_at(value)[0]
     *described, _, _, state_bytes, deleted = _decode_head(bytes(value[_U32_BYTES:head_end]))
     more = (expires_at_ms, state_bytes) if state_bytes or expires_at_ms is not None else ()
-    head = _with_policy(_pack_head((*described, modified_at_ms, *more, deleted)), _policy_of(value))
+    head: bytes = _pack_head((*described, modified_at_ms, *more, deleted))
+    if (policy := _policy_of(value)) is not None:
+        head = _with_policy(head, policy)
     return b"".join((_U32.pack(len(head)), head, value[head_end:]))
 
 

@@ -12,7 +12,7 @@ is not a departure).
 
 import enum
 import math
-from collections import deque
+from collections import defaultdict, deque
 
 from dynamo.core.ids import NodeId
 
@@ -99,11 +99,11 @@ class Detector:
         self.suspect_phi = suspect_phi
         self.pause_s = pause_s
         self.down_after_s = down_after_s
-        self._histories: dict[NodeId, _PeerHistory] = {}
+        self._histories = defaultdict[NodeId, _PeerHistory](lambda: _PeerHistory(self.expected_s))
 
     def heartbeat(self, node: NodeId, now_s: float) -> None:
         """A heartbeat was answered."""
-        heard = self._history_of(node)
+        heard = self._histories[node]
         if heard.last_heartbeat_s is not None and heard.suspected_since_s is None:
             interval_s = now_s - heard.last_heartbeat_s
             heard.add(min(interval_s, INTERVAL_FRACTION_MAX * self.expected_s))
@@ -113,7 +113,7 @@ class Detector:
 
     def heard(self, node: NodeId, now_s: float) -> None:
         """There was another sign of life: a reply to a call, or a finished handshake."""
-        heard = self._history_of(node)
+        heard = self._histories[node]
         if heard.suspected_since_s is not None:
             heard.last_heartbeat_s = None
         heard.last_s = now_s
@@ -121,7 +121,7 @@ class Detector:
 
     def lost(self, node: NodeId, now_s: float) -> None:
         """The connection broke. The peer is suspected until its next sign of life."""
-        heard = self._history_of(node)
+        heard = self._histories[node]
         heard.last_s = None
         heard.last_heartbeat_s = None  # the absence must not count as an interval
         if heard.suspected_since_s is None:
@@ -145,15 +145,9 @@ class Detector:
         """The current opinion of `node`. Remembers when a suspicion began."""
         if self.phi(node, now_s) < self.suspect_phi:
             return Opinion.UP
-        heard = self._history_of(node)
+        heard = self._histories[node]
         if heard.suspected_since_s is None:
             heard.suspected_since_s = now_s
         if now_s - heard.suspected_since_s >= self.down_after_s:
             return Opinion.DOWN
         return Opinion.SUSPECT
-
-    def _history_of(self, node: NodeId) -> _PeerHistory:
-        heard = self._histories.get(node)
-        if heard is None:
-            heard = self._histories[node] = _PeerHistory(self.expected_s)
-        return heard

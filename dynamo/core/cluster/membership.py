@@ -143,14 +143,23 @@ def decode_member(fact: Fact) -> MemberRecord:
 
 
 class Membership:
-    """The records of all nodes that this node knows."""
+    """The records of all nodes that this node knows.
+
+    Attributes:
+        removed: the nodes that are removed. Each request of a peer looks its sender up here.
+    """
 
     def __init__(self) -> None:
         self._records: dict[NodeId, MemberRecord] = {}
+        self.removed: set[NodeId] = set()
 
     def apply(self, record: MemberRecord) -> None:
         """Store a record that has just changed in the registry of facts."""
         self._records[record.node_id] = record
+        if record.state is MemberState.REMOVED:
+            self.removed.add(record.node_id)
+        else:
+            self.removed.discard(record.node_id)
 
     def get(self, node_id: NodeId) -> MemberRecord | None:
         """The record of one node."""

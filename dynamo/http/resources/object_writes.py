@@ -18,7 +18,7 @@ from dynamo.core.siblings import Context
 from dynamo.core.views import ObjectView
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import choose, form_for, guards_write, parse_condition
-from dynamo.http.parameters import Parameters
+from dynamo.http.parameters import NO_PARAMETERS, Parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.pending import PendingReply, render_when_done
 from dynamo.http.render import DRAWN_BITS, location, random_name, ttl_line
@@ -93,7 +93,8 @@ class ObjectWrites:
         context = _context_for(request, target)
         # Riak refuses a wrong type or quorum before it looks at anything else.
         properties = api.buckets.properties(target.bucket_type, target.bucket)
-        properties.write_quorum(wanted.asked)
+        if wanted is not NO_PARAMETERS:
+            properties.write_quorum(wanted.asked)
         if not storing.is_acceptable:
             return as_awaitable(NOT_ACCEPTABLE)
 

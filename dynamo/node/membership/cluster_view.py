@@ -316,8 +316,7 @@ class ClusterView:
 
     def is_removed(self, node: NodeId) -> bool:
         """Whether an operator removed a node from the cluster."""
-        record = self.membership.get(node)
-        return record is not None and record.state is MemberState.REMOVED
+        return node in self.membership.removed
 
     def removed_members(self) -> frozenset[NodeId]:
         """The members of the placement that have left or were removed."""

@@ -11,9 +11,9 @@ from dynamo.core.ids import Key
 from dynamo.core.receipts import Receipt
 from dynamo.errors import DynamoError
 from dynamo.node.pacing import Pacer
-from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest, WriteRequest
+from dynamo.node.requests.key_request import AnyKeyRequest, WriteRequest
 from dynamo.node.requests.phases import HAS_READ, ROUTED, Reading
-from dynamo.node.stats import Distribution, Stats
+from dynamo.node.stats import Stats
 
 SLOW_S = 0.05
 
@@ -82,55 +82,60 @@ class Observers:
 
     def began(self, requests: Sequence[AnyKeyRequest]) -> None:
         """Count and sample the key requests that come from this node's clients."""
-        stats = self._stats
-        requests = [request for request in requests if request.is_counted]
-        if gets := [*map(type, requests)].count(KeyRequest):
+        stats, gets, puts = self._stats, 0, 0
+        for request in requests:
+            if not request.is_counted:
+                continue
+            if isinstance(request, WriteRequest):
+                puts += 1
+            else:
+                gets += 1
+            self._until_sample -= 1
+            if not self._until_sample:
+                self._until_sample = next(self._gaps)
+                for sampled in self.on_sample:
+                    sampled(request.key, _kind_of(request))
+        if gets:
             stats.counters.node_gets += gets
             stats.gets_at_work += gets
             stats.gets.add(gets)
-        if puts := len(requests) - gets:
+        if puts:
             stats.counters.node_puts += puts
             stats.puts_at_work += puts
             stats.puts.add(puts)
-        at = 0
-        while (at := at + self._until_sample) <= len(requests):
-            self._until_sample = next(self._gaps)
-            for sampled in self.on_sample:
-                sampled(requests[at - 1].key, _kind_of(requests[at - 1]))
-        self._until_sample = at - len(requests)
 
     def ended(self, requests: Sequence[AnyKeyRequest]) -> None:
         """Record the latencies, sizes and errors of key requests that have ended."""
         stats, now_s = self._stats, self._stopwatch_s()
-        gets: list[AnyKeyRequest] = []
-        puts: list[AnyKeyRequest] = []
+        found: list[AnyKeyRequest] = []
+        gets_s: list[float] = []
+        puts_s: list[float] = []
         for request in requests:
-            if request.error is not None or now_s - request.began_s >= SLOW_S:
-                self._report_request(request, now_s - request.began_s)
-            if request.is_counted:
-                (puts if isinstance(request, WriteRequest) else gets).append(request)
-        if gets:
-            stats.gets_at_work -= len(gets)
-            found = [one for one in gets if one.phase is HAS_READ and one.error is None]
+            took_s = now_s - request.began_s
+            if request.error is not None or took_s >= SLOW_S:
+                self._report_request(request, took_s)
+            if not request.is_counted:
+                continue
+            if isinstance(request, WriteRequest):
+                stats.puts_at_work -= 1
+                # With a trace, the time includes the wait for the receipt.
+                if request.is_timed and request.trace is None:
+                    puts_s.append(took_s)
+                continue
+            stats.gets_at_work -= 1
+            if request.phase is HAS_READ and request.error is None:
+                found.append(request)
+            if request.is_timed:
+                gets_s.append(took_s)
+        if found:
             for request, size_bytes in zip(found, stats.answered(map(_STATE, found)), strict=True):
                 request.size_bytes = size_bytes
-            self._record_latencies(
-                stats.get_latency, [now_s - request.began_s for request in gets if request.is_timed]
-            )
-        if puts:
-            stats.puts_at_work -= len(puts)
-            # With a trace, the time includes the wait for the receipt.
-            took_s = [
-                now_s - request.began_s
-                for request in puts
-                if request.is_timed and request.trace is None
-            ]
-            self._record_latencies(stats.put_latency, took_s)
-
-    def _record_latencies(self, latency: Distribution, took_s: list[float]) -> None:
-        if took_s:
-            latency.add_all(took_s)
-            self._pacer.observe_all(took_s)
+        if gets_s:
+            stats.get_latency.add_all(gets_s)
+            self._pacer.observe_all(gets_s)
+        if puts_s:
+            stats.put_latency.add_all(puts_s)
+            self._pacer.observe_all(puts_s)
 
     def _report_request(self, request: AnyKeyRequest, took_s: float) -> None:
         error = request.error if isinstance(request.error, DynamoError) else None

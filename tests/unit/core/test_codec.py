@@ -18,6 +18,7 @@ from dynamo.core.codec import (
     CONTEXT_ACTORS_MAX,
     CONTEXT_COUNTER_MAX,
     UNDECIDED,
+    bind_context,
     clock_of,
     decode_clock,
     decode_context,
@@ -26,6 +27,7 @@ from dynamo.core.codec import (
     encode_context,
     encode_siblings,
     encode_value,
+    encoded_context_of,
     index_entries,
     is_plain,
     supersedes,
@@ -103,6 +105,12 @@ def test_a_context_survives_its_encoding(context: dict[Actor, int], kind: type) 
     decoded = decode_context(encode_context(kind(context)))
     assert decoded == context
     assert type(decoded) is kind
+
+
+@given(states, st.sampled_from([b"", b"key hash"]))
+def test_the_context_of_a_state_is_encoded_as_any_other(state, key_hash):
+    expected = bind_context(encode_context(state.context()), key_hash)
+    assert encoded_context_of(state, key_hash) == expected
 
 
 @given(values)

@@ -10,6 +10,7 @@ clock, and the key exists or `notfound_ok` is set. In any other case the read ta
 behaves like a read of all primaries whose other requests are slow, and has the same guarantees.
 """
 
+import math
 from functools import partial
 
 from msgspec import Struct
@@ -176,13 +177,14 @@ class ReadBatches:
                 self._send_message(node, of_node[start : start + KEYS_MAX])
 
     def _send_message(self, node: NodeId, questions: list[_Question]) -> None:
-        requests = [question.read.request for question in questions]
-        message = ReplicaGets(
-            [request.encoded for request in requests],
-            [not question.wants_object for question in questions],
-            questions[0].read.route.epoch,
-            if_any([request.attempt.read_condition for request in requests]),
-        )
+        keys, version_only, ballots, deadline_s = [], [], [], math.inf
+        for question in questions:
+            request = question.read.request
+            keys.append(request.encoded)
+            version_only.append(not question.wants_object)
+            ballots.append(request.attempt.read_condition)
+            deadline_s = min(deadline_s, request.deadline_s)
+        message = ReplicaGets(keys, version_only, questions[0].read.route.epoch, if_any(ballots))
         call = HedgedCall(
             self._ctx,
             self._latencies,
@@ -192,7 +194,7 @@ class ReadBatches:
             on_overdue=partial(self._on_overdue, questions),
             on_deadline=partial(self._on_deadline, questions),
         )
-        call.send(self._senders.send, message, min([request.deadline_s for request in requests]))
+        call.send(self._senders.send, message, deadline_s)
 
     # -- 3. wait for R answers, and compare their versions (4.4) -----------------------------------
 
