@@ -19,7 +19,16 @@ from pathlib import Path
 
 from chaos.clusters.local.cache import cache_directory
 from dynamo.bench.schedule import NextRequest
-from tests.benchmarks.socket_load import REPLY_S_MAX, Refused, WrongReply, receive, value_of
+from tests.benchmarks.figures import tell
+from tests.benchmarks.socket_load import (
+    LOAD_TRIES_MAX,
+    REPLY_S_MAX,
+    Clients,
+    Refused,
+    WrongReply,
+    receive,
+    value_of,
+)
 
 VERSION = "5.0.9"
 
@@ -59,6 +68,8 @@ _QUORUM, _ALL = 4, 5
 _WITH_VALUES_WITHOUT_METADATA = 3
 _VOID = _ONE_ROW = struct.pack(">i", 1)
 
+_LOAD_CLIENTS = 48
+_LOAD_BATCH_KEYS = 100_000
 _START_S_MAX = 300
 _COMPACTIONS_S_MAX = 900
 _PR_SET_PDEATHSIG = 1
@@ -121,17 +132,21 @@ class CassandraStore:
     """Uses prepared statements at QUORUM, on a table with the default options."""
 
     name = "Cassandra"
+    finishes_writes_at_rest = False
 
     def __init__(self, jars, directory, base_port):
-        self.pids = []
         self._jars = jars
         self._directory = directory
         self._cql_port, self._peer_port, *self._jmx_ports = range(base_port, base_port + 5)
-        self._processes = []
+        self._processes = {}
         self._statement_ids = {}
         opened = (f"--add-opens={name}=ALL-UNNAMED" for name in _OPENED)
         logback = f"-Dlogback.configurationFile={directory}/logback.xml"
         self._java = ("java", *opened, logback, "-cp", f"{jars}/*")
+
+    @property
+    def pids(self):
+        return [process.pid for process in self._processes.values()]
 
     def connect(self, node):
         with ExitStack() as on_error:
@@ -156,6 +171,21 @@ class CassandraStore:
             raise WrongReply(f"{request}: {bytes(received)!r}")
         return True
 
+    def load(self, keys):
+        """Write each key, again if that fails. Single requests also warm the compiler up."""
+        for first in range(0, keys, _LOAD_BATCH_KEYS):
+            end = min(keys, first + _LOAD_BATCH_KEYS)
+            requests = [NextRequest(True, key) for key in range(first, end)]
+            for pause_s in range(LOAD_TRIES_MAX):
+                time.sleep(pause_s)
+                with Clients(self, _LOAD_CLIENTS, range(3)) as clients:
+                    failures = clients.run(requests).failures
+                if not (requests := [request for request, _ in failures]):
+                    break
+            else:
+                raise SystemExit(f"{self.name} keeps refusing writes: {failures[0][1]!r}")
+            tell(f"{self.name}: {end:,} keys loaded")
+
     def flush(self):
         """Write the memtables to data files, and wait until no compaction is left."""
         for node in range(3):
@@ -163,27 +193,41 @@ class CassandraStore:
         for node in range(3):
             self._retry(partial(self._require_compacted, node), _COMPACTIONS_S_MAX, pause_s=5)
 
+    def compact(self):
+        """Merge the data files of each node into one."""
+        for node in range(3):
+            self._nodetool(node, "compact", "b")
+        self.flush()
+
+    def restart(self, node):
+        self._processes[node].wait(_START_S_MAX)
+        self._spawn(node)
+        self._wait_for_all()
+
     def data_files(self):
         return [path for path in self._directory.glob("*/data/b/t-*/*") if path.is_file()]
 
     def start(self):
-        self._directory.mkdir()
+        self._directory.mkdir(exist_ok=True)
         (self._directory / "logback.xml").write_text(_LOGBACK)
         for node in range(3):
             self._spawn(node)
             self._retry(partial(self.connect, node), _START_S_MAX).close()
+        self._wait_for_all()
+
+    def kill(self):
+        for process in self._processes.values():
+            process.kill()
+        for process in self._processes.values():
+            process.wait()
+
+    def _wait_for_all(self):
         for node in range(3):
             self._retry(partial(self._prepare, node), _START_S_MAX)
 
-    def kill(self):
-        for process in self._processes:
-            process.kill()
-        for process in self._processes:
-            process.wait()
-
     def _spawn(self, node):
         home = self._directory / f"n{node + 1}"
-        home.mkdir()
+        home.mkdir(exist_ok=True)
         seeds = {
             "class_name": "org.apache.cassandra.locator.SimpleSeedProvider",
             "parameters": [{"seeds": f"{_host(0)}:{self._peer_port}"}],
@@ -220,9 +264,9 @@ class CassandraStore:
         )
         # The kernel ends the node even if this process is killed.
         end_with_parent = partial(ctypes.CDLL(None).prctl, _PR_SET_PDEATHSIG, signal.SIGKILL)
-        process = subprocess.Popen(command, cwd=home, stdout=2, preexec_fn=end_with_parent)
-        self._processes.append(process)
-        self.pids.append(process.pid)
+        self._processes[node] = subprocess.Popen(
+            command, cwd=home, stdout=2, preexec_fn=end_with_parent
+        )
 
     def _prepare(self, node):
         """Fails until the node has the table and reaches both others."""
@@ -252,7 +296,7 @@ class CassandraStore:
             try:
                 return action()
             except (OSError, Refused):
-                if any(process.poll() is not None for process in self._processes):
+                if any(process.poll() is not None for process in self._processes.values()):
                     raise SystemExit(
                         "A node of Cassandra exited; its errors are above."
                         " It needs Java 17, and 3 GB of memory for each node."

@@ -1,13 +1,26 @@
 """Three nodes of this store, and their HTTP requests, as `socket_load.py` needs them."""
 
 import asyncio
+import json
 import re
 import socket
-from contextlib import contextmanager
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from functools import partial
+from http.client import HTTPConnection
 
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.lmdb_check import DATA_FILE
-from tests.benchmarks.socket_load import REPLY_S_MAX, VALUE_BYTES, Refused, WrongReply, value_of
+from tests.benchmarks.socket_load import (
+    LOAD_TRIES_MAX,
+    REPLY_S_MAX,
+    VALUE_BYTES,
+    Refused,
+    WrongReply,
+    value_of,
+)
 
 _TARGET = b"/buckets/b/keys/k%d HTTP/1.1\r\nHost: localhost\r\n"
 _GET = b"GET %b\r\n" % _TARGET
@@ -17,16 +30,15 @@ _PUT = b"PUT %bContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % (
 )
 _LENGTH = re.compile(rb"\r\nContent-Length: (\d+)")
 
+_PAGE_KEYS = 256
+_COMPACT_S_MAX = 900
+
 
 class HttpStore:
     """Uses a bucket with the default properties: N=3, R=W=2, and no siblings."""
 
-    name = "dynamo"
-
-    def __init__(self, ports, pids=(), directory=None):
-        self.pids = pids
+    def __init__(self, ports):
         self._ports = ports
-        self._directory = directory
 
     def connect(self, node):
         return socket.create_connection(("127.0.0.1", self._ports[node]), REPLY_S_MAX)
@@ -47,21 +59,67 @@ class HttpStore:
             raise WrongReply(f"{request}: {bytes(received)!r}")
         return True
 
+
+class DynamoStore(HttpStore):
+    """A local cluster, which an `asyncio.Runner` starts and stops."""
+
+    name = "dynamo"
+    finishes_writes_at_rest = True
+
+    def __init__(self, cluster, base_port, command, runner):
+        super().__init__(range(base_port, base_port + 3))
+        self._cluster = cluster
+        self._command = command
+        self._run = runner.run
+
+    @property
+    def pids(self):
+        return [node.pid for node in self._cluster.nodes.values()]
+
+    def load(self, keys):
+        """Write each key, in bulk requests to all nodes."""
+        with ThreadPoolExecutor(len(self._ports)) as threads:
+            [*threads.map(partial(self._load_page, keys), range(0, keys, _PAGE_KEYS))]
+
     def flush(self):
         """Nothing to do: a node checkpoints its log within two seconds of the last write."""
 
+    def compact(self):
+        self._run(self._cluster.stop())
+        command = (*self._command, "compact", "--data-dir", self._cluster.data_dir)
+        subprocess.run(command, check=True, timeout=_COMPACT_S_MAX)
+        self._run(self._cluster.start())
+
+    def restart(self, node):
+        self._run([*self._cluster.nodes.values()][node].restart())
+        self._run(self._cluster.connected())
+
     def data_files(self):
-        return list(self._directory.rglob(DATA_FILE))
+        return list(self._cluster.data_dir.rglob(DATA_FILE))
+
+    def _load_page(self, keys, first):
+        rows = [
+            {"key": f"k{key}", "value": value_of(key).decode(), "content_type": "application/json"}
+            for key in range(first, min(keys, first + _PAGE_KEYS))
+        ]
+        port = self._ports[first // _PAGE_KEYS % len(self._ports)]
+        for pause_s in range(LOAD_TRIES_MAX):
+            time.sleep(pause_s)
+            with closing(HTTPConnection("127.0.0.1", port, REPLY_S_MAX)) as link:
+                headers = {"Content-Type": "application/json"}
+                link.request("POST", "/buckets/b/bulk/put", json.dumps({"keys": rows}), headers)
+                if (answer := link.getresponse().read()).startswith(b'{"failed":0,'):
+                    return
+        raise SystemExit(f"{self.name} keeps refusing writes: {answer[-200:]!r}")
 
 
 @contextmanager
-def dynamo_cluster(directory, base_port):
+def dynamo_cluster(directory, base_port, command):
     """Runs the nodes on three ports from `base_port`."""
-    cluster = LocalCluster(directory, nodes=3, base_port=base_port)
+    cluster = LocalCluster(directory, nodes=3, base_port=base_port, command=command)
     with asyncio.Runner() as runner:
         runner.run(cluster.start())
         try:
-            pids = [node.pid for node in cluster.nodes.values()]
-            yield HttpStore(range(base_port, base_port + 3), pids, directory)
+            yield DynamoStore(cluster, base_port, command, runner)
         finally:
             runner.run(cluster.stop())

@@ -25,6 +25,7 @@ from dynamo.bench.schedule import NextRequest
 
 VALUE_BYTES = 1024
 REPLY_S_MAX = 30.0
+LOAD_TRIES_MAX = 20
 
 _ITEM = b'{"sku": %10d, "count": %3d, "gift": false}'
 _CART = b"[%b]" % b", ".join([_ITEM] * 20)
