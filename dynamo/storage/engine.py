@@ -5,7 +5,7 @@ nothing but what this file promises.
 """
 
 import enum
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, ClassVar, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -103,6 +103,10 @@ class Size(NamedTuple):
     unused_bytes: int = 0
 
 
+TableKeys = Mapping[Table, Sequence[bytes]]
+"""Some keys of each of some tables."""
+
+
 class KeyRange(NamedTuple):
     """The rows that `Engine.scan` reads with these arguments; without `values`, `Engine.keys`."""
 
@@ -193,19 +197,18 @@ class Engine(Protocol):
         ...
 
     def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """The keys for which `get` would wait for the disk. None unless the store is cold."""
+        """The keys for which `get` would wait for the disk; none unless the store is cold."""
         ...
 
     def is_range_cached(self, rows: KeyRange) -> bool:
         """Whether a scan would not wait for the disk. True unless the store is cold."""
         ...
 
-    def prefetch(
-        self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
-    ) -> None:
+    def prefetch(self, keys: TableKeys, bytes_max: int, on_done: Callable[[], None]) -> None:
         """Load values into the cache in the background, so that `get` will not block the loop.
 
-        It ends after `bytes_max`, or at an error. `on_done` is called then, perhaps at once.
+        It ends after `bytes_max` of a table, or at an error.
+        `on_done` is called then, perhaps at once.
         """
         ...
 

@@ -1,9 +1,9 @@
 """Fetches objects off the event loop, so that reading them on it does not wait for the disk.
 
-The stores read and change objects synchronously, which serves as a key's lock (`objects.py`). So a
-caller first asks `would_wait`, and if it is true, waits for `fetch`. Small objects are then in the
-page cache. A large object is also copied and verified in a thread. That copy is used for one turn
-of the event loop, if its clock still matches the stored one.
+A change of a key is one synchronous function (`objects.py`). Where it cannot start again as a step
+(`steps.py`), as in a batch of clients' requests, its caller asks which keys would wait, and fetches
+them first. Small objects are then in the page cache. A large object is also copied and verified in
+a thread. That copy is used for one turn of the loop, if its clock still matches the stored one.
 
 This is only an optimisation: without it, reads return the same but block the event loop.
 """
@@ -34,7 +34,6 @@ class _Fetch:
 
     Attributes:
         large: the key whose state is wanted in memory.
-        awaited: how many prefetches have not ended.
     """
 
     def __init__(
@@ -42,7 +41,6 @@ class _Fetch:
     ) -> None:
         self.keys = keys
         self.large = large
-        self.awaited = 1
         self._on_done: OnFetched | None = on_done
         self._timer = asyncio.get_running_loop().call_at(until_s, self.end)
 
@@ -186,17 +184,16 @@ class Fetcher:
         rows = self._small_rows(keys, written)
         for key in large[1:]:
             rows.setdefault(Table.OBJECTS, {})[self._storage_key(key)] = key
-        if self._engine.is_cold:
-            uncached = self._engine.uncached_keys
-            rows = {table: some for table, some in rows.items() if uncached(table, [*some])}
+        engine = self._engine
+        if engine.is_cold and not any(engine.uncached_keys(one, [*rows[one]]) for one in rows):
+            rows = {}
         self._prefetch(fetch, rows)
 
     def _prefetch(self, fetch: _Fetch, rows: dict[Table, dict[bytes, bytes]]) -> None:
-        step = partial(self._step, fetch)
-        for table, storage_keys in rows.items():
-            fetch.awaited += 1
-            self._engine.prefetch(table, [*storage_keys], _BYTES_MAX, step)
-        step()
+        if keys := {table: [*some] for table, some in rows.items()}:
+            self._engine.prefetch(keys, _BYTES_MAX, partial(self._read_large, fetch))
+        else:
+            self._read_large(fetch)
 
     async def fetched(self, keys: Sequence[bytes], until_s: float) -> bool:
         """Await `fetch` before changing the objects. Returns False if the deadline passed."""
@@ -226,11 +223,8 @@ class Fetcher:
         unseal = partial(unseal_in_steps, storage_key, PARTITION_BYTES)
         self._engine.read(Table.OBJECTS, storage_key, unseal, on_done)
 
-    def _step(self, fetch: _Fetch) -> None:
-        """Count a finished prefetch. The large object is read last, to hold its memory briefly."""
-        fetch.awaited -= 1
-        if fetch.awaited:
-            return
+    def _read_large(self, fetch: _Fetch) -> None:
+        """The large object is read last, to hold its memory briefly."""
         if fetch.large is None:
             self._arrived(fetch, None)
         elif (storage_key := self._storage_key(fetch.large)) in self._reading:

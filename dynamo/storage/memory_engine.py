@@ -21,7 +21,16 @@ from typing import TypeVar
 
 from dynamo.errors import CommitFailed, NoRoom, StorageError
 from dynamo.storage.commits import CommitQueue, QueuedCommit, added_bytes, may_use_reserve
-from dynamo.storage.engine import CommitCounts, KeyRange, OnCommit, Operation, PutRow, Size, Table
+from dynamo.storage.engine import (
+    CommitCounts,
+    KeyRange,
+    OnCommit,
+    Operation,
+    PutRow,
+    Size,
+    Table,
+    TableKeys,
+)
 from dynamo.storage.memory_cache import MemoryCache
 from dynamo.storage.steps import StepRunner
 
@@ -256,10 +265,12 @@ class MemoryEngine:
     def is_range_cached(self, rows: KeyRange) -> bool:
         return not (self.is_cold and self.cache.uncached_keys(rows.table, self._keys_in(rows)))
 
-    def prefetch(
-        self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
-    ) -> None:
-        self._after_reading(partial(self.cache.load, table, keys), on_done)
+    def prefetch(self, keys: TableKeys, bytes_max: int, on_done: Callable[[], None]) -> None:
+        def load() -> None:
+            for table, some in keys.items():
+                self.cache.load(table, some)
+
+        self._after_reading(load, on_done)
 
     def prefetch_ranges(self, ranges: Sequence[KeyRange], on_done: Callable[[], None]) -> None:
         def load() -> None:

@@ -151,7 +151,7 @@ class ObjectReader:
 
     def prefetch(self, keys: Iterable[bytes], bytes_max: int, on_done: Callable[[], None]) -> None:
         """Prepare `get` for keys that are probably not in memory (`Engine.prefetch`)."""
-        self._engine.prefetch(Table.OBJECTS, [*map(self._storage_key, keys)], bytes_max, on_done)
+        self._engine.prefetch({_TABLE: self.storage_keys_of(keys)}, bytes_max, on_done)
 
     def is_lost(self, key: bytes) -> bool:
         """Whether the record of a key was found lost, and not replaced since."""

@@ -135,7 +135,7 @@ class StepRunner:
         that they are fetched side by side, and it restarts only once.
         """
         if self.may_restart and (missing := self._engine.uncached_keys(table, keys)):
-            raise PageMiss(partial(self._engine.prefetch, table, missing, _BYTES_MAX))
+            raise PageMiss(partial(self._engine.prefetch, {table: missing}, _BYTES_MAX))
 
     def require_ranges(self, *ranges: KeyRange) -> None:
         """As `require`, for scans."""

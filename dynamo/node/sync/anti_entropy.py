@@ -250,7 +250,10 @@ class AntiEntropy(Part):
                 # The digests differed but the clocks are equal, so the key was probably being
                 # written. Otherwise a hash tree entry is wrong: check ours, as the peer will check
                 # its own.
-                self._trees.check_later(key, await self._objects.steps.run(self._objects.get, key))
+                await self._objects.steps.run(self._check_later, key)
+
+    def _check_later(self, key: bytes) -> None:
+        self._trees.check_later(key, self._objects.get(key))
 
     def _clock(self, key: bytes) -> DottedVersionVector:
         return held_clock(self._objects.clock(key) or b"")

@@ -1,11 +1,11 @@
 """The reads of a cold store: in a step, each first checks its pages (`storage/steps.py`)."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from itertools import filterfalse
 
 from dynamo.storage.disk.lmdb_pages import PageLoader
 from dynamo.storage.disk.log.overlay import MemtableOverlay
-from dynamo.storage.engine import KeyRange, Table
+from dynamo.storage.engine import KeyRange, Table, TableKeys
 from dynamo.storage.steps import StepRunner
 
 
@@ -29,14 +29,16 @@ class ColdReads:
         cached.difference_update(missing)
         return missing
 
-    def note_cached_keys(self, table: Table, keys: Iterable[bytes]) -> None:
+    def note_cached_keys(self, keys: TableKeys) -> None:
         """Take these keys for cached, since they were just fetched."""
-        self._cached[table].update(keys)
+        for table, some in keys.items():
+            self._cached[table].update(some)
 
     def forget_cached_keys(self) -> None:
         """Check each key again. Its page may have been evicted."""
         for cached in self._cached.values():
             cached.clear()
+        self._pages.forget_branches()
 
     def get(self, table: Table, key: bytes) -> bytes | None:
         self._steps.require(table, (key,))

@@ -27,7 +27,7 @@ from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.disk.readers import ReaderThreads
-from dynamo.storage.engine import Batch, CommitCounts, KeyRange, OnCommit, Size, Table
+from dynamo.storage.engine import Batch, CommitCounts, KeyRange, OnCommit, Size, Table, TableKeys
 from dynamo.storage.steps import StepRunner
 
 Durability = Literal["fsync", "os"]
@@ -132,15 +132,14 @@ class LmdbEngine:
     def is_range_cached(self, rows: KeyRange) -> bool:
         return not self.is_cold or self._lmdb.pages.has_range(self._overlay.stored_range(rows))
 
-    def prefetch(
-        self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
-    ) -> None:
-        def end(count: int | None) -> None:
-            self._cold_reads.note_cached_keys(table, keys[:count])
+    def prefetch(self, keys: TableKeys, bytes_max: int, on_done: Callable[[], None]) -> None:
+        def end(touched: TableKeys | None) -> None:
+            self._cold_reads.note_cached_keys(touched or stored)  # or the read reports the error
             on_done()
 
-        if keys := self._overlay.unchanged_keys(table, keys):
-            self._readers.run(partial(self._lmdb.touch, table, keys, bytes_max), end)
+        unchanged = self._overlay.unchanged_keys
+        if stored := {table: some for table in keys if (some := unchanged(table, keys[table]))}:
+            self._readers.run(partial(self._lmdb.touch, stored, bytes_max), end)
         else:
             on_done()
 

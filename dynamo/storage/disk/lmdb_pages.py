@@ -17,13 +17,14 @@ import os
 import sys
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from itertools import chain, compress
 from typing import Final
 
 import lmdb
 
 from dynamo.storage.disk.lmdb_read_ahead import PAGE_NUMBER, address_of, read_side_by_side
 from dynamo.storage.disk.lmdb_tree import LAYOUT_ERRORS, Extent, TreeWalker
-from dynamo.storage.engine import KeyRange, Table
+from dynamo.storage.engine import KeyRange, Table, TableKeys
 
 _ERRORS: Final = (lmdb.Error, OSError, *LAYOUT_ERRORS)
 
@@ -48,6 +49,7 @@ class PageLoader:
         self._pages_max: int = env.info()["map_size"] // self._page_bytes
         self._map_address = _map_address(env) if self._page_bytes == mmap.PAGESIZE else None
         self._pages_read = 0
+        self._walkers: dict[Table, tuple[int, TreeWalker]] = {}
 
     def misses(self) -> int:
         """About how many pages it has read from the disk."""
@@ -66,31 +68,39 @@ class PageLoader:
             return not any(self._walker(reading, rows.table).missing_in_range(rows))
         return True
 
-    def load_keys(self, table: Table, keys: Sequence[bytes], value_bytes_max: int) -> None:
+    def load_keys(self, keys: TableKeys, value_bytes_max: int) -> None:
         """Read the pages of some keys, with so much of each value at most. This blocks."""
         with suppress(*_ERRORS), self._env.begin() as reading:
-            walker = self._walker(reading, table)
+            walkers = {table: self._walker(reading, table) for table in keys if keys[table]}
+            left = [(walker, key) for table, walker in walkers.items() for key in keys[table]]
             for _ in range(_ROUNDS_MAX):
-                found = {key: walker.missing_for_key(key, value_bytes_max) for key in keys}
-                if not (keys := [key for key in found if found[key]]):
+                found = [walker.missing_for_key(key, value_bytes_max) for walker, key in left]
+                if not (left := [*compress(left, found)]):
                     return
-                self._read({*filter(None, found.values())})
+                self._read({*filter(None, found)})
 
     def load_ranges(self, ranges: Sequence[KeyRange]) -> None:
         """Read the pages of some scans. This blocks."""
         with suppress(*_ERRORS), self._env.begin() as reading:
-            walkers = {
-                table: self._walker(reading, table) for table in {one.table for one in ranges}
-            }
+            left = [(self._walker(reading, rows.table), rows) for rows in ranges]
             for _ in range(_ROUNDS_MAX):
-                found = {one: [*walkers[one.table].missing_in_range(one)] for one in ranges}
-                if not (ranges := [one for one in found if found[one]]):
+                found = [[*walker.missing_in_range(rows)] for walker, rows in left]
+                if not (left := [*compress(left, found)]):
                     return
-                self._read({extent for extents in found.values() for extent in extents})
+                self._read({*chain.from_iterable(found)})
+
+    def forget_branches(self) -> None:
+        """Check each branch again. It may have been evicted."""
+        self._walkers = {}
 
     def _walker(self, reading: lmdb.Transaction, table: Table) -> TreeWalker:
-        row = bytes(reading.get(table.value.encode(), b""))
-        return TreeWalker(row, self._page_bytes, self._is_cached, self._read_page)
+        """Transactions with the same id see the same pages, and so share a walker."""
+        transaction_id, walker = self._walkers.get(table, (None, None))
+        if walker is None or transaction_id != reading.id():
+            row = bytes(reading.get(table.value.encode(), b""))
+            walker = TreeWalker(row, self._page_bytes, self._is_cached, self._read_page)
+            self._walkers[table] = reading.id(), walker
+        return walker
 
     def _is_cached(self, extent: Extent) -> bool:
         first, count = extent

@@ -28,7 +28,7 @@ from dynamo.storage.disk.lmdb_files import (
 from dynamo.storage.disk.lmdb_pages import PageLoader
 from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead, read_all_ahead
 from dynamo.storage.disk.lmdb_space import LmdbSpace, map_bytes, pages_bytes
-from dynamo.storage.engine import KeyRange, Table
+from dynamo.storage.engine import KeyRange, Table, TableKeys
 from dynamo.storage.free_space import is_near, wanted_of
 from dynamo.storage.records import seal, unseal
 
@@ -173,13 +173,16 @@ class LmdbStore:
         with self._cursor(table) as cursor:
             return convert(self._value_at(cursor)) if cursor.set_key(key) else None
 
-    def touch(self, table: Table, keys: Sequence[bytes], bytes_max: int) -> int:
-        """Bring values into the system's cache, and return for how many of the keys.
+    def touch(self, keys: TableKeys, bytes_max: int) -> TableKeys:
+        """Bring values into the system's cache, and return the keys for which it got that far.
 
         Other threads run while the disk is read.
         """
         if self.is_cold:
-            self.pages.load_keys(table, keys, _READ_AHEAD_BYTES_MIN)
+            self.pages.load_keys(keys, _READ_AHEAD_BYTES_MIN)
+        return {table: some[: self._touch(table, some, bytes_max)] for table, some in keys.items()}
+
+    def _touch(self, table: Table, keys: Sequence[bytes], bytes_max: int) -> int:
         with self._cursor(table) as cursor:
             for count, key in enumerate(keys, 1):
                 if (
@@ -270,9 +273,11 @@ class LmdbStore:
             NoRoom: it does not fit; the store is as before.
             lmdb.Error: the disk failed, and nobody knows what is on it.
         """
-        for table, rows in changes.items() if self.is_cold else ():
+        if self.is_cold:
             # To free the pages of a value, LMDB reads the first of them.
-            self.pages.load_keys(table, [key for key, _ in rows], 1)
+            self.pages.load_keys(
+                {table: [key for key, _ in changes[table]] for table in changes}, 1
+            )
         try:
             # Otherwise the pages that a killed backup was reading would never be reused.
             self._env.reader_check()

@@ -50,7 +50,7 @@ async def test_every_prefetch_ends_however_many_there_are_and_whatever_they_name
     await committed(engine, PutRow(OBJECTS, b"k", b"1"))
     ends = [asyncio.Event() for _ in range(200)]
     for end in ends:
-        engine.prefetch(OBJECTS, [b"k", b"missing", b"", bytes(600)], 100, end.set)
+        engine.prefetch({OBJECTS: [b"k", b"missing", b"", bytes(600)]}, 100, end.set)
     await asyncio.wait_for(asyncio.gather(*(end.wait() for end in ends)), 30)
     assert engine.get(OBJECTS, b"k") == b"1"
 

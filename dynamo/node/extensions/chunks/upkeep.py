@@ -83,7 +83,8 @@ class ChunkUpkeep(Part):
     async def check(self, key: bytes, state: bytes | None) -> None:
         """Check the root chunks of a key that the scrubber has reached, and schedule its sweep."""
         if state and roots_of(state):
-            self._note(missing_roots(chunks := self._store.of(key)))
+            chunks = self._store.of(key)
+            await self._run_step(lambda: self._note(missing_roots(chunks)))
             chunks.sweep_later()
 
     # -- freeing ---------------------------------------------------------------------------------

@@ -42,6 +42,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.replicas import ReplicaPut
+from dynamo.storage.engine import Table
 
 _T = TypeVar("_T")
 
@@ -100,7 +101,9 @@ class Evictor:
                 merged = await self._survey.merge(victim.key, answers)
                 state = encode_siblings(merged)
                 if self._may_evict(victim, state, final_ms[victim], evicts_small=evicts_small):
-                    self._store(victim.key, merged, state, commits)
+                    await self._stores.objects.steps.run(
+                        self._store, victim.key, merged, state, commits
+                    )
         return await commits.any_stored()
 
     def _may_evict(self, victim: Victim, state: bytes, by_ms: int, *, evicts_small: bool) -> bool:
@@ -119,6 +122,7 @@ class Evictor:
         `state` is the encoding of `merged`.
         """
         objects, hints = self._stores.objects, self._stores.hints
+        objects.steps.require(Table.HINTS, [*hints.storage_keys_of([key])])
         own = decode_siblings(objects.newest(key) or b"")
         if not merged.clock().covers(own.clock()):
             return

@@ -71,7 +71,7 @@ class QuorumSpace(Part):
         replies = await self._ask_others(request := ReadSpace(key))
         spaces = {node: one for node, one in replies.items() if isinstance(one, SpaceForKey)}
         with suppress(StorageError):  # the update can succeed without the local copy
-            spaces[self._view.me] = self._measure(request)
+            spaces[self._view.me] = await self._objects.steps.run(self._measure, request)
         self.full -= {node for node, one in spaces.items() if not one.is_short}
         return spaces
 

@@ -107,7 +107,7 @@ def drain(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
             rows = merge_rows(memtable.rows(table), rows)
         for step in _split_into_steps(rows):
             if store.is_cold:
-                store.pages.load_keys(table, [key for key, _ in step], _STEP_BYTES_MAX)
+                store.pages.load_keys({table: [key for key, _ in step]}, _STEP_BYTES_MAX)
             for key, value in step:
                 held = store.get(table, key)
                 if held != value:

@@ -134,9 +134,11 @@ class MemtableOverlay:
 
     def load_counted(self, batches: Sequence[Batch]) -> None:
         """Read the pages that `make_visible` will look into. For the writer's thread."""
-        for table in [*self._counts]:
-            keys = [one.key for batch in batches for one in batch if one.table is table]
-            self._store.pages.load_keys(table, self.unchanged_keys(table, keys), 0)
+        keys = {
+            table: [one.key for batch in batches for one in batch if one.table is table]
+            for table in [*self._counts]
+        }
+        self._store.pages.load_keys({one: self.unchanged_keys(one, keys[one]) for one in keys}, 0)
 
     def make_visible(self, batches: Sequence[Batch]) -> None:
         """Let reads see batches that have become durable. Never raises."""

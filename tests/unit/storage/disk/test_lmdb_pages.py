@@ -63,7 +63,7 @@ def test_keys_take_one_round_for_each_level_and_only_their_own_pages(path, cache
     some = [*ROWS][:60]
     with opened(path) as store:
         assert store.pages.uncached_keys(OBJECTS, some) == some
-        store.pages.load_keys(OBJECTS, [*some, b"", b"\xff" * 200], 2**20)
+        store.pages.load_keys({OBJECTS: [*some, b"", b"\xff" * 200]}, 2**20)
         assert store.pages.uncached_keys(OBJECTS, some) == []
         assert len(store.pages.uncached_keys(OBJECTS, KEYS)) > len(KEYS) / 2
     content = cache.content()
@@ -106,7 +106,7 @@ def test_damaged_pages_raise_nothing(path, seed, monkeypatch):
     monkeypatch.setattr(PageLoader, "_read_page", damaged)
     with opened(path) as store:
         store.is_cold = True
-        assert store.touch(OBJECTS, KEYS[::100], 2**28) == len(KEYS[::100])
+        assert store.touch(some := {OBJECTS: KEYS[::100]}, 2**28) == some
         store.touch_ranges([KeyRange(OBJECTS, b"", None, 1000, 2**20)])
 
 

@@ -268,6 +268,6 @@ async def test_what_a_memtable_has_is_neither_read_nor_fetched_from_lmdb(crashed
     with monkeypatch.context() as patch:
         patch.setattr(engine._lmdb, "_env", SimpleNamespace(begin=watched))
         assert engine.get_all(OBJECTS, keys) == [b"<0>", b"<19>", None]
-        engine.prefetch(OBJECTS, keys[:2], 100, lambda: fetched.append(True))
+        engine.prefetch({OBJECTS: keys[:2]}, 100, lambda: fetched.append(True))
     assert (looked_up, fetched) == ([b"0020"], [True])
     await engine.close()
