@@ -21,7 +21,7 @@ import lmdb
 from dynamo.config import MAP_BYTES_UNLIMITED
 from dynamo.errors import Corrupted, StartupError, StorageError
 from dynamo.storage.commits import CommitQueue, QueuedCommit
-from dynamo.storage.disk.cold_reads import ColdReads
+from dynamo.storage.disk.cached_keys import CachedKeys
 from dynamo.storage.disk.lmdb_check import DATA_FILE, REMEDY
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
@@ -94,11 +94,12 @@ class LmdbEngine:
             raise StartupError(f"{error}; {REMEDY}") from error
         except (lmdb.Error, OSError) as error:
             raise StartupError(f"the store in {path} cannot be opened: {error}") from error
-        self._overlay = self._store.overlay
-        self.count = self._overlay.count
+        self._overlay = overlay = self._store.overlay
+        self.get, self.scan, self.count = overlay.get, overlay.scan, overlay.count
+        self.get_all, self.keys, self.may_hold = overlay.get_all, overlay.keys, overlay.may_hold
+        self.is_cold = False
         self.steps = StepRunner(self)
-        self._cold_reads = ColdReads(self._overlay, self._lmdb.pages, self.steps)
-        self._set_cold(False)
+        self._cached_keys = CachedKeys(overlay, self._lmdb.pages)
         sys.setswitchinterval(min(_SWITCH_INTERVAL_S, sys.getswitchinterval()))
         self._loop = asyncio.get_running_loop()
         self._queue = CommitQueue(queued_bytes_max)
@@ -119,22 +120,19 @@ class LmdbEngine:
         return self._store.failure
 
     def _set_cold(self, is_cold: bool) -> None:
-        """Choose the reads. Those of a warm store check nothing, and so cost nothing more."""
         self.is_cold = self._lmdb.is_cold = is_cold
-        reads = self._cold_reads if is_cold else self._overlay
-        self.get, self.get_all, self.scan = reads.get, reads.get_all, reads.scan
-        self.keys, self.may_hold = reads.keys, reads.may_hold
-        self._cold_reads.forget_cached_keys()
+        self._overlay.steps = self.steps if is_cold else None
+        self._cached_keys.clear()
 
     def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
-        return self._cold_reads.uncached_keys(table, keys) if self.is_cold else ()
+        return self._cached_keys.uncached(table, keys) if self.is_cold else ()
 
     def is_range_cached(self, rows: KeyRange) -> bool:
         return not self.is_cold or self._lmdb.pages.has_range(self._overlay.stored_range(rows))
 
     def prefetch(self, keys: TableKeys, bytes_max: int, on_done: Callable[[], None]) -> None:
         def end(touched: TableKeys | None) -> None:
-            self._cold_reads.note_cached_keys(touched or stored)  # or the read reports the error
+            self._cached_keys.add(touched or stored)  # or the read reports the error
             on_done()
 
         unchanged = self._overlay.unchanged_keys

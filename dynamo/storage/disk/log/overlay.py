@@ -14,6 +14,7 @@ from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.memtable import Memtable, Row, merge_rows
 from dynamo.storage.engine import Batch, KeyRange, PutRow, Table
+from dynamo.storage.steps import StepRunner
 
 _T = TypeVar("_T")
 
@@ -23,11 +24,13 @@ class MemtableOverlay:
 
     Attributes:
         memtables: two at most, the newest first; none without a log. The writer replaces them.
+        steps: set while the store is cold. Each read then checks its pages first.
     """
 
     def __init__(self, store: LmdbStore) -> None:
         self.memtables: tuple[Memtable, ...] = ()
         self._visible_memtables: tuple[Memtable, ...] = ()
+        self.steps: StepRunner | None = None
         self._store = store
         # Row counts, only of tables passed to `count`: each costs a read for every write.
         self._counts: dict[Table, int] = {}
@@ -38,10 +41,14 @@ class MemtableOverlay:
             values = memtable.values[table]
             if key in values:
                 return values[key]
+        if self.steps:
+            self.steps.require(table, (key,))
         return self._store.get(table, key)
 
     def get_all(self, table: Table, keys: Sequence[bytes]) -> list[bytes | None]:
         """As `Engine.get_all`."""
+        if self.steps:
+            self.steps.require(table, keys)
         memtables = self.memtables
         if not memtables:
             return self._store.get_all(table, keys, {}, {})
@@ -80,6 +87,8 @@ class MemtableOverlay:
 
     def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
         """As `Engine.may_hold`. A key that a memtable deletes counts too."""
+        if self.steps:
+            self.steps.require_ranges(*[KeyRange(table, *one, 1, values=False) for one in ranges])
         memtables = self.memtables
         found = self._store.holds(table, ranges)
         for memtable in memtables:
@@ -105,6 +114,8 @@ class MemtableOverlay:
         left_bytes = sys.maxsize if bytes_max is None else bytes_max
         if limit <= 0:
             return found
+        if self.steps:
+            self.steps.require_ranges(KeyRange(table, start, stop, limit, bytes_max, values))
         memtables = [one for one in self.memtables if one.changes(table, start, stop)]
         with self._store.rows(table, start, stop, values=values) as stored:
             if not memtables and bytes_max is None:

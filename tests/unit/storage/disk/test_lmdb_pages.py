@@ -142,10 +142,12 @@ async def test_a_step_of_a_cold_engine_has_its_pages_read_by_a_thread(
 ):
     monkeypatch.setattr(ReaderThreads, "_sample_misses", lambda *_: None)
     engine = LmdbEngine(path)
-    warm = await engine.steps.run(read, engine)
+    names = "get", "get_all", "scan", "keys", "may_hold"
+    bound_early = SimpleNamespace(**{name: getattr(engine, name) for name in names})
+    warm = await engine.steps.run(read, bound_early)
     assert not cache.rounds
     engine._set_cold(True)
-    assert await asyncio.wait_for(engine.steps.run(read, engine), 60) == warm
+    assert await asyncio.wait_for(engine.steps.run(read, bound_early), 60) == warm
     await engine.close()
     assert cache.rounds
     assert threading.current_thread() not in cache.rounds
