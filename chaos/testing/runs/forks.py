@@ -9,11 +9,12 @@ import sys
 import time
 import traceback
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from multiprocessing.connection import Connection, Pipe
-from typing import Final, Generic, NoReturn, Self, TypeVar
+from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
+from chaos.errors import ClusterError
 from chaos.testing.runs.failures import Crash, Hang, make_portable
 from chaos.testing.runs.processes import kill_processes
 
@@ -33,9 +34,19 @@ def read_real_clock_s() -> float:
 
 def is_readable(connection: Connection, within_s: float) -> bool:
     """As `Connection.poll`, which never times out on a frozen clock."""
+    return _poll([connection.fileno()], within_s)
+
+
+def _poll(descriptors: Iterable[int], within_s: float) -> bool:
     poller = select.poll()
-    poller.register(connection, select.POLLIN)
+    for descriptor in descriptors:
+        poller.register(descriptor, select.POLLIN)
     return bool(poller.poll(min(within_s, 1e6) * 1000))
+
+
+def _wait_for_first(forks: Iterable["Fork[Any]"], within_s: float) -> bool:
+    """Whether one of the children has a result, or has exited."""
+    return _poll([end for one in forks for end in one.end_notices], within_s)
 
 
 class Fork(Generic[T]):
@@ -43,6 +54,7 @@ class Fork(Generic[T]):
 
     Attributes:
         pid: the child's, which also leads a session of its own.
+        end_notices: the descriptors of which one becomes readable when it has ended.
     """
 
     def __init__(self, work: Callable[[], T]) -> None:
@@ -57,6 +69,7 @@ class Fork(Generic[T]):
         sender.close()
         os.close(lifeline)
         self._exit_notice = os.pidfd_open(self.pid)
+        self.end_notices = self._results.fileno(), self._exit_notice
 
     def __enter__(self) -> Self:
         return self
@@ -75,14 +88,21 @@ class Fork(Generic[T]):
             os.close(self._exit_notice)
             self._results.close()
 
-    def wait(self, timeout_s: float) -> T:
+    def wait(self, timeout_s: float, server: "Fork[Any] | None" = None) -> T:
         """What the function returns or raises. After the timeout, `Hang` is raised inside it.
 
         Raises:
+            ClusterError: the `server`, which it needs, has ended before it.
             Hang: it does not react to that either.
             Crash: the child has ended without a result.
         """
-        if not self._has_ended_within(timeout_s):
+        _wait_for_first([self, server or self], timeout_s)
+        if server and server._has_ended_within(0):
+            try:
+                server.wait(0)
+            except Exception as error:
+                raise ClusterError(f"the simulated nodes have failed: {error!r}") from error
+        if not self._has_ended_within(0):
             os.kill(self.pid, _HANG_SIGNAL)
             if not self._has_ended_within(_TEARDOWN_S_MAX):
                 self._is_busy = False
@@ -99,10 +119,7 @@ class Fork(Generic[T]):
         return result  # type: ignore[no-any-return]
 
     def _has_ended_within(self, within_s: float) -> bool:
-        poller = select.poll()
-        for source in (self._results.fileno(), self._exit_notice):
-            poller.register(source, select.POLLIN)
-        return bool(poller.poll(min(within_s, 1e6) * 1000))
+        return _wait_for_first([self], within_s)
 
     def _describe_exit(self) -> str:
         os.kill(self.pid, signal.SIGKILL)  # it may only have closed its files

@@ -132,7 +132,7 @@ class Runner:
                 if child:
                     _close(orders_there, questions, questions_there)
                 try:
-                    outcome = child.wait(timeout_s) if child else run_test()
+                    outcome = child.wait(timeout_s, gateway) if child else run_test()
                 except (Hang, Crash) as error:
                     outcome = describe_failure(error)
             orders.close()

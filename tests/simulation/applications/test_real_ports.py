@@ -12,8 +12,9 @@ import redis
 from redis.sentinel import Sentinel
 
 from chaos.clusters.local.ports import free_base_port
-from chaos.errors import SettingError
+from chaos.errors import ClusterError, SettingError
 from chaos.testing.runs.failures import Crash, Hang
+from chaos.testing.runs.relay import Relay
 from dynamo import DynamoError, QuorumError
 from tests.simulation.applications import running
 
@@ -177,6 +178,12 @@ def test_a_crash_is_a_failure_with_the_requests_before_it():
     done = running.run(test, real_ports=True)
     assert isinstance(done.error, Crash)
     assert [one.text for one in done.requests] == ["SET k 1"]
+
+
+def test_nodes_that_fail_are_not_blamed_on_the_application_which_waits_for_them(monkeypatch):
+    monkeypatch.setattr(Relay, "send_to_node", lambda *_: 1 / 0)
+    with pytest.raises(ClusterError, match="ZeroDivisionError"):
+        passes(lambda cluster: redis.from_url(cluster.redis_url("n1"), socket_timeout=None).ping())
 
 
 def test_fixed_ports_that_are_in_use_are_refused_and_else_served():
