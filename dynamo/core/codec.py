@@ -344,8 +344,8 @@ def written_death_ms(encoded: bytes) -> int | None:
     if usual := _match_stamped_value(encoded):
         return None if usual[1] is None else max(int.from_bytes(usual[1]), 1)
     end = len(encoded)
-    latest_ms, count = 0, 0
-    is_lasting = is_typed = may_end = may_beat = False
+    latest_ms = count = lasting_count = 0
+    is_typed = may_end = may_beat = False
     try:
         at: int = _U32_BYTES + _length_at(encoded)[0]
         while True:
@@ -361,11 +361,11 @@ def written_death_ms(encoded: bytes) -> int | None:
                     return UNDECIDED
                 may_end |= state_bytes > 0 and encoded[at + 8 + head] in _MAY_CANCEL_SIBLINGS
                 if not deleted and at_ms is None:
-                    is_lasting = True
+                    lasting_count += 1
                 elif not deleted and at_ms is not None:
                     latest_ms, is_typed = max(at_ms, latest_ms, 1), is_typed or state_bytes > 0
             elif encoded[at + 7 + head] != _TRUE:
-                is_lasting = True
+                lasting_count += 1
             at, count = at + _U32_BYTES + size, count + 1
             if at >= end:
                 break
@@ -374,9 +374,11 @@ def written_death_ms(encoded: bytes) -> int | None:
     if at != end:
         return None
     # One sibling may record a delete that cancels the other siblings, or may have beaten them.
-    if (may_end or may_beat) and count > 1 and (is_lasting or latest_ms):
+    # That changes nothing if all last, as the concurrent writes of a busy key usually do.
+    may_beat &= lasting_count < count
+    if (may_end or may_beat) and count > 1 and (lasting_count or latest_ms):
         return UNDECIDED
-    return (UNDECIDED if is_typed else None) if is_lasting else latest_ms
+    return (UNDECIDED if is_typed else None) if lasting_count else latest_ms
 
 
 def _match_stamped_value(encoded: bytes) -> re.Match[bytes] | None:

@@ -35,7 +35,7 @@ from dynamo.core.codec import (
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.siblings import EMPTY, DottedVersionVector, ShortContext, Siblings
-from dynamo.core.values import VALUE_ENTRIES_MAX, Value
+from dynamo.core.values import VALUE_ENTRIES_MAX, Conflicts, Value
 from dynamo.errors import BadRequest, CodecError
 from dynamo.rpc.messages.replicas import MISSING
 
@@ -520,3 +520,17 @@ def test_a_decoded_value_is_a_frozen_value():
     assert (type(value), hash(value)) == (Value, hash(Value(body=b"x")))
     with pytest.raises(AttributeError):
         value.body = b"y"
+
+
+@pytest.mark.parametrize(
+    ("winner", "wanted"),
+    [
+        (Value(body=b"y"), None),
+        (Value(body=b"y", expires_at_ms=7), UNDECIDED),
+        (Value(body=b"", deleted=True), UNDECIDED),
+    ],
+)
+def test_concurrent_writes_must_be_decoded_for_their_death_only_if_one_dies(winner, wanted):
+    x, y = (encode_value(one, policy=Conflicts.LATEST) for one in (Value(body=b"x"), winner))
+    state = EMPTY.write(A, x, {}, 0).write(B, y, {}, 0)
+    assert written_death_ms(encode_siblings(state)) == wanted
