@@ -160,8 +160,10 @@ class LmdbEngine:
         self.steps.may_restart = False
         if not self._is_group_under_way:
             self._is_group_under_way = True
-            # Deferred, so that all batches of this turn of the event loop form one group.
-            self._loop.call_soon(self._start_group)
+            # Deferred, so that all batches of this turn of the event loop form one group. And once
+            # more, until this turn's messages are sent: a writer that wakes earlier only takes
+            # turns with the loop for the interpreter's lock.
+            self._loop.call_soon(self._loop.call_soon, self._start_group)
 
     @property
     def queued_bytes(self) -> int:
