@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from dynamo.process.ticks import until_tick_s
 
@@ -32,8 +32,8 @@ _SAMPLE_S: Final = 0.05
 _QUIET_SAMPLE_S: Final = 0.5
 """The sampling interval after a second without a major page fault, so an idle node can sleep."""
 
-_BLOCKED_S_MAX: Final = _SAMPLE_S / 2
-"""The time spent on page faults in one sample that makes the store cold.
+_BLOCKED_SHARE_MAX: Final = 0.5
+"""The share of its time that the event loop may wait for the pages of a quick disk.
 
 Reading in threads doubles the CPU time of a request, so it is cheaper to wait for a quick disk.
 """
@@ -52,12 +52,26 @@ _ASSUMED_READ_S: Final = 0.003
 _COLD_S: Final = 1.0
 
 _SLOW_READ_S_MIN: Final = 0.0005
-"""On a disk this slow, a single page fault would double the latency of the requests behind it."""
+"""A disk is slow if no probe is quicker. One page fault would double the latency of a request."""
 
 _SLOW_COLD_S: Final = 10.0
 """How long after its last miss a store on a slow disk stays cold."""
 
+_THREAD: Final = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
+
 _T = TypeVar("_T")
+
+
+class _Misses(NamedTuple):
+    """How many pages were read from the disk until an instant.
+
+    Attributes:
+        of_loop: without the page faults of other threads, as of a checkpoint, which delay nobody.
+    """
+
+    at_s: float
+    of_process: int
+    of_loop: int
 
 
 class ReaderThreads:
@@ -83,19 +97,21 @@ class ReaderThreads:
         self._missed_at_s = self._blocked_at_s = -math.inf
         self._timer = self._loop.call_later(_SAMPLE_S, self._sample_misses, self._count_misses())
 
-    def _count_misses(self) -> int:
-        return _major_faults() + self._pages_read()
+    def _count_misses(self) -> _Misses:
+        read = self._pages_read()
+        return _Misses(self._loop.time(), _major_faults() + read, _major_faults(_THREAD) + read)
 
-    def _sample_misses(self, misses_before: int) -> None:
-        misses, now_s = self._count_misses(), self._loop.time()
-        read_s = sorted(self._probes_s)[_PROBE_RANK]
-        if misses > misses_before:
+    def _sample_misses(self, before: _Misses) -> None:
+        misses, probes_s = self._count_misses(), sorted(self._probes_s)
+        now_s, has_missed = misses.at_s, misses.of_process > before.of_process
+        if has_missed:
             self._missed_at_s = now_s
-            if (misses - misses_before) * read_s >= _BLOCKED_S_MAX:
+            blocked_s = (misses.of_loop - before.of_loop) * probes_s[_PROBE_RANK]
+            if blocked_s >= _BLOCKED_SHARE_MAX * max(now_s - before.at_s, _SAMPLE_S):
                 self._blocked_at_s = now_s
-        is_slow = read_s >= _SLOW_READ_S_MIN and now_s < self._missed_at_s + _SLOW_COLD_S
+        is_slow = probes_s[0] >= _SLOW_READ_S_MIN and now_s < self._missed_at_s + _SLOW_COLD_S
         is_busy = now_s < self._missed_at_s + _COLD_S
-        if misses > misses_before or (is_slow and is_busy):
+        if has_missed or (is_slow and is_busy):
             self.run(partial(_time_page_read, self._data), self._on_probe)
         self._set_cold(is_slow or now_s < self._blocked_at_s + _COLD_S)
         sample_s = _SAMPLE_S if is_busy else until_tick_s(_QUIET_SAMPLE_S)
@@ -132,13 +148,16 @@ def _time_page_read(path: Path) -> float | None:
             file = os.open(path, os.O_RDONLY | os.O_DIRECT)
             try:
                 page = int.from_bytes(os.urandom(8)) % (os.fstat(file).st_size // len(aligned) or 1)
+                offset = 0
+                with suppress(OSError):  # a hole would be read without the disk
+                    offset = os.lseek(file, page * len(aligned), os.SEEK_DATA)
                 began_s = time.monotonic()
-                os.preadv(file, [aligned], page * len(aligned))
+                os.preadv(file, [aligned], offset)
                 return time.monotonic() - began_s
             finally:
                 os.close(file)
     return None
 
 
-def _major_faults() -> int:
-    return resource.getrusage(resource.RUSAGE_SELF).ru_majflt
+def _major_faults(who: int = resource.RUSAGE_SELF) -> int:
+    return resource.getrusage(who).ru_majflt

@@ -12,8 +12,12 @@ from dynamo.storage.disk import readers
 @pytest.fixture
 def system(monkeypatch):
     """The count of page faults, and what a probe of the disk finds."""
-    system = SimpleNamespace(faults=0, pages_read=0, read_s=None)
-    monkeypatch.setattr(readers, "_major_faults", lambda: system.faults)
+    system = SimpleNamespace(faults=0, other_faults=0, pages_read=0, read_s=None)
+    monkeypatch.setattr(
+        readers,
+        "_major_faults",
+        lambda *of_loop: system.faults + (0 if of_loop else system.other_faults),
+    )
     monkeypatch.setattr(readers, "_time_page_read", lambda _: system.read_s)
     monkeypatch.setattr(readers.ReaderThreads, "run", lambda _, read, on_done: on_done(read()))
     return system
@@ -63,6 +67,21 @@ def test_a_quick_disk_is_waited_for_until_it_slows_down_or_is_read_far_more(syst
         return seen
 
     assert simulate(main, limit_s=10) == [False, True, False, True]
+
+
+@pytest.mark.parametrize(("read_s", "is_cold"), [(0.0001, False), (0.001, True)])
+def test_the_page_faults_of_a_checkpoint_count_only_on_a_slow_disk(system, read_s, is_cold):
+    told, system.read_s = [], read_s
+
+    async def main(loop):
+        reading = readers.ReaderThreads(None, told.append, lambda: 0)
+        for _ in range(40):
+            system.other_faults += 500
+            await asyncio.sleep(0.05)
+        reading.close()
+
+    simulate(main, limit_s=10)
+    assert told[-1] is is_cold
 
 
 def test_probes_that_wait_for_a_core_do_not_make_a_quick_disk_slow(system):
