@@ -59,6 +59,7 @@ class LocalRegion:
         self._view = view
         self._link = link
         self._objects = objects
+        self.run_step = objects.steps.run
         self._page_bytes_max = min(BATCH_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
         self._bytes_per_s_max = ctx.config.link_bytes_per_s_max
         self._free_at_s = 0.0

@@ -204,7 +204,7 @@ class LargeKeySender:
         has_it = waiting.size_bytes > window.size_bytes and await self._region_has_key(key, waiting)
         if not has_it:
             await window.admit(TrafficLane.LARGE)
-            if not (state := self._read(key, waiting)):
+            if not (state := await self._local.run_step(self._read, key, waiting)):
                 self._give_up(key)
                 return
             page = RegionPut(self._origin, [key], [state])
@@ -241,7 +241,7 @@ class LargeKeySender:
 
     async def _region_has_key(self, key: bytes, waiting: _UnsentKey) -> bool:
         """Whether a remote quorum has the current state, which another node may have sent."""
-        digest = state_digest(key, self._read(key, waiting))
+        digest = state_digest(key, await self._local.run_step(self._read, key, waiting))
         if not (digest and self._link.is_open(self._origin, self._region, [key])):
             return False
         try:

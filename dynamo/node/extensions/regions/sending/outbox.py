@@ -158,9 +158,10 @@ class Outbox:
         while keys:
             await self._local.prefetch(keys)
             await self._window.admit(lane)
+            states = await self._local.run_step(self._read, keys)
             if not self._link.is_open(self._origin, self._region, keys):
                 return False
-            states, page = self._read(keys), RegionPut(self._origin, [], [])
+            page = RegionPut(self._origin, [], [])
             keys = keys[len(states) :]
             for key, state in states.items():
                 if len(state) > self._window.size_bytes:
