@@ -6,6 +6,7 @@ import os
 import select
 import signal
 import sys
+import threading
 import time
 import traceback
 import warnings
@@ -61,11 +62,12 @@ class Fork(Generic[T]):
         self._results, sender = Pipe(duplex=False)
         lifeline, self._lifeline = os.pipe()
         self._is_busy = True
+        pool_workers = [one for one in threading.enumerate() if _is_pool_worker(one)]
         _flush_output()
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             self.pid = os.fork()  # it warns of any other thread, such as those of xdist
         if not self.pid:
-            self._live_as_child(work, sender, lifeline)
+            self._live_as_child(work, sender, lifeline, pool_workers)
         sender.close()
         os.close(lifeline)
         self._exit_notice = os.pidfd_open(self.pid)
@@ -100,8 +102,8 @@ class Fork(Generic[T]):
         if server and server._has_ended_within(0):
             try:
                 server.wait(0)
-            except Exception as error:
-                raise ClusterError(f"the simulated nodes have failed: {error!r}") from error
+            except Exception as cause:
+                raise ClusterError(f"the simulated nodes have failed: {cause!r}") from cause
         if not self._has_ended_within(0):
             os.kill(self.pid, _HANG_SIGNAL)
             if not self._has_ended_within(_TEARDOWN_S_MAX):
@@ -129,12 +131,16 @@ class Fork(Generic[T]):
             return f"exited with status {status.si_status}"
         return f"died of signal {status.si_status} ({signal.strsignal(status.si_status)})"
 
-    def _live_as_child(self, work: Callable[[], T], sender: Connection, lifeline: int) -> NoReturn:
+    def _live_as_child(
+        self, work: Callable[[], T], sender: Connection, lifeline: int, pool_workers: Iterable[Any]
+    ) -> NoReturn:
         try:
             os.close(self._lifeline)
             _lead_mortal_session(lifeline)
             signal.signal(_HANG_SIGNAL, _raise_hang)
             signal.signal(signal.SIGINT, signal.default_int_handler)
+            for one in pool_workers:
+                threading.Thread(None, one._target, one.name, one._args, daemon=True).start()
             me, result, error = os.getpid(), None, None
             try:
                 result = work()
@@ -149,6 +155,13 @@ class Fork(Generic[T]):
                 os.read(lifeline, 1)  # while it lives, the parent can find its descendants
         finally:
             os._exit(1)
+
+
+def _is_pool_worker(thread: threading.Thread) -> bool:
+    """A fork has no other thread. A `ThreadPoolExecutor` would not notice, and wait for ever."""
+    return (
+        getattr(getattr(thread, "_target", None), "__module__", "") == "concurrent.futures.thread"
+    )
 
 
 def _lead_mortal_session(lifeline: int) -> None:

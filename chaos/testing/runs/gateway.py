@@ -29,6 +29,7 @@ from chaos.testing.runs.ports import Listener, NodePorts
 from chaos.testing.runs.processes import is_asleep
 from chaos.testing.runs.relay import Relay
 from chaos.testing.runs.started_cluster import StartedCluster
+from chaos.testing.runs.wall_clock import ClockLead
 from dynamo.core.ids import NodeId
 
 FIND_LINE: Final = "find the line"
@@ -70,10 +71,12 @@ class Gateway:
         application_pid: int,
         orders: Connection,
         questions: Connection,
+        lead: ClockLead,
     ) -> None:
         """`orders` brings calls from the test, and `questions` leads to a thread beside it."""
         self._cluster, self._world, self._listeners = cluster, cluster.world, listeners
         self._pid, self._orders, self._questions = application_pid, orders, questions
+        self._lead = lead
         self._injector = FaultInjector(self._world, case, self)
         self._app = Application(self._world)
         self._app.watch = self._injector.log.watch
@@ -99,12 +102,16 @@ class Gateway:
     async def _catch_up_with_date(self) -> None:
         """To the nodes, all their machines have been suspended until the application's date."""
         world = self._world
-        world.suspend_all(time.time() - _TIME_CHECK_S - EPOCH_MS / 1000 - world.true_time_s())
+        world.suspend_all(-self._measure_lead_s() - _TIME_CHECK_S)
         await asyncio.sleep(_TIME_CHECK_S)
         await until(
             lambda: not any(node.time.why_unsynchronised for node in world.running()),
             within_s=_RACE_S_MAX,
         )
+
+    def _measure_lead_s(self) -> float:
+        """How far the nodes' date is ahead of the real one."""
+        return EPOCH_MS / 1000 + self._world.true_time_s() - time.time()
 
     async def _take_turns(self) -> None:
         followed_s = math.inf  # the real time up to which virtual time has followed a sleep
@@ -202,7 +209,9 @@ class Gateway:
         return accepted
 
     def _on_output(self) -> None:
-        self._open_ports_of_running_nodes()  # before the application reacts, by dialling again
+        # These must hold before the application reacts.
+        self._open_ports_of_running_nodes()
+        self._lead.raise_to(self._measure_lead_s())
         self._has_output.set()
 
     def _open_ports_of_running_nodes(self) -> None:

@@ -5,6 +5,7 @@ import threading
 from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from multiprocessing.connection import Connection
 from typing import Any
 
@@ -97,6 +98,7 @@ class RealStage(Stage):
         self, ports: NodePorts, orders: Connection, questions: Connection, *, is_mortal: bool
     ) -> None:
         self._callers = RealCallers(are_mortal=is_mortal)
+        self._watcher = TaskWatcher()
         self.fixture = RealPortsFixture(ports, orders, self._callers)
         threading.Thread(target=self._answer, args=(questions,), daemon=True).start()
 
@@ -106,9 +108,20 @@ class RealStage(Stage):
             while True:
                 questions.send(answers[questions.recv()]())
 
+    def run_blocking(self, test: Callable[[], object]) -> None:
+        __tracebackhide__ = True
+        with self._watcher.watch_threads():
+            test()
+        self._watcher.raise_unretrieved_error()
+        self.fixture.require_awaited()
+
     def run_async(self, test: AsyncTest) -> None:
         __tracebackhide__ = True
-        loop, watcher = MortalLoop(), TaskWatcher()
+        self.run_blocking(partial(self._run_loop, test))
+
+    def _run_loop(self, test: AsyncTest) -> None:
+        __tracebackhide__ = True
+        loop, watcher = MortalLoop(), self._watcher
 
         async def run_test() -> None:
             __tracebackhide__ = True
@@ -119,7 +132,7 @@ class RealStage(Stage):
         try:
             with watcher.watch(loop):
                 loop.run_until_complete(main)
-            watcher.raise_unretrieved_error()
+            watcher.raise_unretrieved_error()  # before the tasks that are left are cancelled
         except Hang as hang:
             if not main.done():  # it was raised in the loop, and the test knows where it waits
                 loop.run_until_complete(cancel_tasks([main]))

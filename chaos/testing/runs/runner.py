@@ -19,6 +19,7 @@ from chaos.testing.runs.real_ports import RealStage
 from chaos.testing.runs.stage import Test
 from chaos.testing.runs.started_cluster import StartedCluster
 from chaos.testing.runs.virtual_time import NO_TRACE, VirtualStage
+from chaos.testing.runs.wall_clock import ClockLead
 
 _GATEWAY_END_S_MAX: Final = 60.0
 
@@ -106,6 +107,7 @@ class Runner:
             listener.set_open(False)  # which drops the connections that the last run has left
             listener.set_open(True)
         (orders, orders_there), (questions, questions_there) = Pipe(), Pipe()
+        lead = ClockLead()
         is_mortal = self._is_mortal or any(one.fault is CallerFault.KILL for one in case.faults)
 
         def run_test() -> Outcome:
@@ -114,12 +116,13 @@ class Runner:
             _close(orders_there, questions_there)
             exempt_from_proxies(self._nodes)
             random.seed(case.cluster_seed)
-            return test(RealStage(cluster.ports, orders, questions, is_mortal=is_mortal))
+            with lead.add_to_date():
+                return test(RealStage(cluster.ports, orders, questions, is_mortal=is_mortal))
 
         def serve(pid: int) -> Run:
             _close(orders, questions)
             return Gateway(
-                cluster, case, self._listeners, pid, orders_there, questions_there
+                cluster, case, self._listeners, pid, orders_there, questions_there, lead
             ).serve()
 
         with ExitStack() as stack:

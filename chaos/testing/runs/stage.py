@@ -1,6 +1,7 @@
 """What a test is run on, and what the two kinds of stage have in common."""
 
 import asyncio
+import threading
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -29,6 +30,10 @@ class Stage(ABC):
 
     fixture: SimulationFixture | None = None
 
+    def run_blocking(self, test: Callable[[], object]) -> None:
+        """Call the test, and raise what it raises. Raises `NeedsRealPorts` on virtual time."""
+        raise NeedsRealPorts("it is a plain function")
+
     @abstractmethod
     def run_async(self, test: AsyncTest) -> None:
         """Await the test in a new event loop, and raise what it raises. Call it at most once.
@@ -43,9 +48,9 @@ Test = Callable[[Stage], Outcome]
 
 
 class TaskWatcher:
-    """Collects an application's tasks, and the errors of its callbacks.
+    """Collects an application's tasks, and the errors of its callbacks and threads.
 
-    asyncio would only log those errors, and the log of a passing run is not shown.
+    Python would only log those errors, and the log of a passing run is not shown.
     """
 
     def __init__(self, is_own: Callable[[asyncio.Task[Any]], bool] = lambda _: True) -> None:
@@ -73,13 +78,24 @@ class TaskWatcher:
         ):
             yield
 
+    @contextmanager
+    def watch_threads(self) -> Iterator[None]:
+        """Collect the errors that end threads inside the block."""
+
+        def on_thread_exception(failure: threading.ExceptHookArgs) -> None:
+            if not isinstance(failure.exc_value, SystemExit):
+                self._errors.append(failure.exc_value)
+
+        with replace_attribute(threading, "excepthook", on_thread_exception):
+            yield
+
     def raise_unretrieved_error(self) -> None:
         """Raise the first error that nobody has retrieved, unless it is only of libraries."""
         __tracebackhide__ = True
         unretrieved = [task.exception() for task in self.tasks if task._log_traceback]
         for error in (*self._errors, *unretrieved):
             if error is not None and sign_failure(error)[1:]:
-                error.add_note("This ended a task or callback, and nobody retrieved it.")
+                error.add_note("This ended a task, callback or thread, and nobody retrieved it.")
                 raise error
 
 

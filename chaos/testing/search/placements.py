@@ -32,7 +32,7 @@ _PAUSE_S_MAX: Final = 70.0
 """A pause outlasts the locks taken so far, but not the time after which nodes close connections."""
 
 _STALL_S: Final = 6.0
-_REAL_STALL_S: Final = 3.0
+_REAL_READ_STALL_S: Final = 3.0
 """How long a paused node keeps a request waiting. Behind real ports that takes real time."""
 
 _DELAY_MS: Final = 1000
@@ -145,7 +145,7 @@ class Planner:
                 next_node=next(iter(others), ""),
                 is_write=request.is_write,
                 pause_s=max(_PAUSE_S, round(lease_s + 1)),
-                stall_s=_STALL_S if run.is_exact else _REAL_STALL_S,
+                stall_s=_STALL_S if run.is_exact or request.is_write else _REAL_READ_STALL_S,
             )
             targets.append(target)
         return targets[::-1]
@@ -211,4 +211,6 @@ def _other_kinds(kinds: frozenset[str]) -> list[str]:
 
 
 def _aim_other_kind(kind: str, target: _Target) -> Fault:
-    return Fault.of(kind, target.nodes if kind == "ring" else target.coordinator)
+    """One full or slow disk does not show to a client, and several wiped ones lose its data."""
+    is_everywhere = kind in ("ring", "fill-disk", "slow-disk")
+    return Fault.of(kind, target.nodes if is_everywhere else target.coordinator)

@@ -244,6 +244,10 @@ def _left_out(requests: Sequence[SeenRequest]) -> str:
 
 
 def _advice(run: Run) -> str:
+    if not run.requests and run.outcome.signature[0] == Hang.__name__:
+        return (
+            "Each run is a fork, so it cannot wait for a thread that was started before the test."
+        )
     if not run.requests and not run.is_exact:
         return (
             "No request reached a simulated node. If the application has addresses of its own, fix"

@@ -25,7 +25,10 @@ def run_case(test, case, timeout_s, *, nodes=NODES, base_port=0, real_ports=Fals
 
     def on_stage(stage):
         try:
-            stage.run_async(test) if inspect.iscoroutinefunction(test) else test(stage.fixture)
+            if inspect.iscoroutinefunction(test):
+                stage.run_async(test)
+            else:
+                stage.run_blocking(lambda: test(stage.fixture))
         except (Exception, Hang) as error:
             return describe_failure(error)
         return Outcome()

@@ -8,7 +8,7 @@ from tests.simulation.applications.running import pytest_in
 pytestmark = pytest.mark.slow
 
 PROJECT = """
-import pytest
+import pytest, warnings
 from pathlib import Path
 from unittest import mock
 
@@ -60,6 +60,10 @@ def test_blocking(dynamo_simulation):
     with dynamo_simulation.sync_client("n1") as client, dynamo_simulation.split("n1"):
         client.bucket("b").put("k", b"v")
 
+async def test_notes(dynamo_simulation, record_property):
+    record_property("colour", "green")
+    warnings.warn("shown in the summary")
+
 async def test_skipped(dynamo_simulation):
     pytest.skip("not today")
 
@@ -101,8 +105,10 @@ def test_collector():
 def test_it_works_beside_other_plugins(tmp_path, options):
     (tmp_path / "test_project.py").write_text(PROJECT)
     plugins = ["pytest_asyncio.plugin", "xdist.plugin"]
-    said = pytest_in(tmp_path, *options.split(), "--tb=short", plugins=plugins)
-    assert "5 failed, 1 passed, 1 skipped, 1 xfailed" in said, said
+    said = pytest_in(
+        tmp_path, *options.split(), "--tb=short", "--junitxml=out.xml", plugins=plugins
+    )
+    assert "5 failed, 2 passed, 1 skipped, 1 xfailed" in said, said
     assert "2 seeds passed" in said
     assert 'async with dynamo_cluster.lose_replies("n1"):' in said
     assert said.count("printed once") == 1
@@ -110,6 +116,8 @@ def test_it_works_beside_other_plugins(tmp_path, options):
     assert "faults of dynamo_faults is a list" in said
     assert "needs 4 nodes or more, not 3" in said
     assert "QuorumError" in said
+    assert "UserWarning: shown in the summary" in said
+    assert 'name="colour" value="green"' in (tmp_path / "out.xml").read_text()
     assert "chaos/" not in said
 
 

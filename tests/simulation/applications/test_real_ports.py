@@ -5,6 +5,7 @@ import signal
 import socket
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -99,6 +100,31 @@ def test_the_nodes_have_the_date_and_their_time_follows_a_sleep():
         assert store.get("brief") is None
 
     passes(test)
+
+
+def test_the_date_of_the_application_keeps_up_with_the_nodes():
+    def test(cluster):
+        store, began_s = redis.from_url(cluster.redis_url("n1"), socket_timeout=None), time.time()
+        cluster.under_faults(lambda: store.get("k"))
+        assert time.time() - began_s > 59
+        store.set("k", 1, exat=int(time.time()) + 50)
+        assert store.get("k")
+
+    passes(test, "pause-caller at 1 for 60s")
+
+
+def test_an_error_that_ends_a_thread_fails_the_run():
+    def test(cluster):
+        (thread := threading.Thread(target=lambda: 1 / 0)).start()
+        thread.join()
+
+    assert isinstance(running.run(test, real_ports=True).error, ZeroDivisionError)
+
+
+def test_a_thread_pool_that_was_used_before_the_search_works_in_it():
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(int).result()
+        passes(lambda _: pool.submit(int).result())
 
 
 def test_time_does_not_race_past_a_pop_that_waits_for_a_sleeping_caller():

@@ -313,6 +313,14 @@ def test_state_that_a_test_keeps_between_runs_is_not_blamed_on_a_fault():
     assert WHY_RUNS_DIFFER in " ".join(format_failure(finding, search.coverage, "test").split())
 
 
+def test_full_disks_make_a_write_fail():
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            await cluster.under_faults(client.bucket("b").put("k", b"v"))
+
+    assert search_of(test, faults=["fill-disk"], seeds=0).find_failure()
+
+
 def test_disks_become_full_slow_and_empty():
     everywhere = "n1,n2,n3,n4,n5"
 

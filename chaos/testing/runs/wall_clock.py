@@ -1,0 +1,44 @@
+"""Lets the date of a Python application follow that of the nodes, whose time races ahead.
+
+Otherwise a key could expire early by the application's clock, and an expiry that it computes from
+that clock could have passed already. Monotonic clocks stay real, so that no timeout fires early.
+"""
+
+import mmap
+import struct
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Final
+
+import time_machine
+
+from chaos.simulation.patched_stdlib import replace_attribute
+
+_NANOSECONDS: Final = struct.Struct("q")
+
+
+class ClockLead:
+    """How far the nodes' date is ahead of the real one, in memory that forks share."""
+
+    def __init__(self) -> None:
+        self._memory = mmap.mmap(-1, _NANOSECONDS.size)
+
+    def raise_to(self, lead_s: float) -> None:
+        """It never falls, since the application's clock must not go back."""
+        _NANOSECONDS.pack_into(self._memory, 0, max(int(lead_s * 1e9), self._read_ns()))
+
+    @contextmanager
+    def add_to_date(self) -> Iterator[None]:
+        """Inside the block, `time.time` and `datetime.now` of this process include the lead."""
+
+        def read_date_ns() -> int:
+            return time_machine.escape_hatch.time.time_ns() + self._read_ns()
+
+        with ExitStack() as undo:
+            with suppress(RuntimeError):  # freezegun has the clock
+                wall = undo.enter_context(time_machine.travel(0, tick=False))
+                undo.enter_context(replace_attribute(wall, "time_ns", read_date_ns))
+            yield
+
+    def _read_ns(self) -> int:
+        return int(_NANOSECONDS.unpack_from(self._memory)[0])
