@@ -8,8 +8,9 @@
    so that work which a node puts off is at its steady level.
 4. The node is killed amid such writes, and started; then stopped, and started. A start lasts until
    all hash trees are loaded. It is measured with the files in the page cache, and evicted.
-5. `dynamo compact` packs the store.
+5. `dynamo compact` packs the store. Each start that has written a key adds 20 bytes to it.
 
+For `--command`, leave $PYTHONPATH unset, or the other release runs this one's code.
 It needs Linux, and 1.3 kB for each key in $TMPDIR on a real disk.
 """
 
