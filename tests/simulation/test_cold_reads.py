@@ -2,9 +2,11 @@
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
@@ -127,6 +129,40 @@ def test_a_cached_key_does_not_wait_for_the_cold_keys_of_its_batch():
         assert not world.stalls.broken_rules()
 
     in_world(1, COLD, scenario)
+
+
+def p99s_of_a_cached_key_s():
+    """Beside a cached key, and beside cold keys of 1 ms a page. No read may block an event loop."""
+
+    async def scenario(world):
+        await world.start_all()
+        keys = [key_of(f"k{number}") for number in range(200)]
+        await asyncio.gather(*(put(world, "n1", key, "x", WRITE) for key in (KEY, *keys)))
+        await asyncio.sleep(1)
+        await get(world, "n1", KEY, ReadQuorum(n=3, r=3))
+
+        async def p99_s(node, others):
+            waits_s = []
+            for other in others:
+                beside = asyncio.ensure_future(node.coordinator.get(other, READ, timeout_s=10))
+                began_s = world.loop.time()
+                await asyncio.ensure_future(node.coordinator.get(KEY, READ, timeout_s=10))
+                waits_s.append(world.loop.time() - began_s)
+                await beside
+            return sorted(waits_s)[len(waits_s) * 99 // 100]
+
+        loads = [KEY] * len(keys), keys
+        found = [await world.call("n1", partial(p99_s, others=others)) for others in loads]
+        assert not world.stalls.broken_rules()
+        return found
+
+    still = LatencyProfile(base_s=(0.0001, 0.0001), jitter_s=0, spike_share=0, split_share=0)
+    return in_world(1, Options(read_s=(0.001, 0.001), weather=still), scenario)
+
+
+def test_cold_reads_do_not_double_the_latency_of_a_cached_key():
+    alone_s, beside_cold_s = p99s_of_a_cached_key_s()
+    assert beside_cold_s <= 2 * alone_s
 
 
 def test_a_read_does_without_a_disk_that_hangs():
