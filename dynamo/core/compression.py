@@ -6,7 +6,6 @@ The zeros are padding, which keeps a body from shrinking more than `COMPRESSION_
 So pages, batches and messages, which are limited by their stored size, stay limited when decoded.
 """
 
-import threading
 from typing import Final
 
 import zstandard
@@ -29,20 +28,20 @@ SAVINGS_FIELD_BYTES: Final = 4
 _ZSTD_LEVEL: Final = 1
 
 
-class _Coders(threading.local):
-    """Kept, since making one costs as much as using it on a small body. None is thread-safe."""
-
-    def __init__(self) -> None:
-        self.compress = zstandard.ZstdCompressor(_ZSTD_LEVEL).compress
-        self.decompress = zstandard.ZstdDecompressor().decompress
-
-
-_CODERS: Final = _Coders()
+# Coders are kept, since making one costs as much as using it on a small body. None is thread-safe,
+# so a call takes one out of its list, and puts it back.
+_compressors: Final[list[zstandard.ZstdCompressor]] = []
+_decompressors: Final[list[zstandard.ZstdDecompressor]] = []
 
 
 def compressed(body: bytes) -> bytes | None:
     """Compress a body within the size bounds above. Returns None unless that saves a quarter."""
-    frame = _CODERS.compress(body).ljust(len(body) // COMPRESSION_RATIO_MAX, b"\0")
+    try:
+        coder = _compressors.pop()
+    except IndexError:
+        coder = zstandard.ZstdCompressor(_ZSTD_LEVEL)
+    frame = coder.compress(body).ljust(len(body) // COMPRESSION_RATIO_MAX, b"\0")
+    _compressors.append(coder)
     saved = len(body) - len(frame) - SAVINGS_FIELD_BYTES
     return frame + saved.to_bytes(SAVINGS_FIELD_BYTES) if 4 * saved >= len(body) else None
 
@@ -57,8 +56,14 @@ def decompressed(stored: bytes) -> bytes:
     if not len(stored) < size_bytes <= min(BODY_BYTES_MAX, COMPRESSION_RATIO_MAX * len(stored)):
         raise CodecError(f"a compressed body of {len(stored)} bytes claims {size_bytes}")
     try:
+        coder = _decompressors.pop()
+    except IndexError:
+        coder = zstandard.ZstdDecompressor()
+    try:
         if zstandard.frame_content_size(stored) != size_bytes:
             raise CodecError(f"a compressed body does not have the {size_bytes} bytes it claims")
-        return _CODERS.decompress(stored)
+        return coder.decompress(stored)
     except zstandard.ZstdError as error:
         raise CodecError(f"a compressed body is damaged: {error}") from error
+    finally:
+        _decompressors.append(coder)
