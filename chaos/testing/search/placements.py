@@ -6,7 +6,6 @@ is a read that never arrived.
 """
 
 import re
-from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -101,23 +100,24 @@ class Planner:
     def list_singles(self, run: Run) -> list[Placement]:
         """Each fault at each request of a run, and before its work.
 
-        The first request of each shape comes before any second one, and the likeliest faults come
+        The first request of each shape comes before the others, and the likeliest faults come
         first. So a search that its budget cuts short has tried the most different things.
         """
         ranked: list[tuple[tuple[int, int, int], Placement]] = []
-        repeats, seen = Counter[tuple[str, ...]](), set[object]()
+        seen = set[object]()
         for at, (request, target) in enumerate(zip(run.work, self._aim(run), strict=True), 1):
-            repeats[shape := describe_shape(request)] += 1
+            is_repeated = (shape := describe_shape(request)) in seen
+            seen.add(shape)
             for rank, choices in enumerate(_choose_faults(target, self._kinds)):
                 # Requests that a pipeline sends together get their faults together.
                 if (key := (choices, request.connection, request.sent_s)) not in seen:
-                    ranked.append(((repeats[shape], rank, at), _place(choices, at)))
+                    ranked.append(((is_repeated, rank, at), _place(choices, at)))
                 seen.add(key)
             if request.node not in seen:
                 seen.add(request.node)
                 early = _choose_early_faults(target)
                 for rank, fault in enumerate(one for one in early if one.kind in self._kinds):
-                    ranked.append(((1, rank + 2, 0), (PlacedFault(fault, 0, _LONG_S),)))
+                    ranked.append(((False, rank + 2, 0), (PlacedFault(fault, 0, _LONG_S),)))
         return [
             *dict.fromkeys(placement for _, placement in sorted(ranked, key=lambda one: one[0]))
         ]

@@ -114,7 +114,9 @@ def test_a_search_that_its_budget_cuts_short_says_what_it_left_out():
     done, _ = search(lambda case: make_run(["n1 PUT a"] * 100, case), budget_s=30)
     text = format_coverage(done.coverage, 30)
     assert done.coverage.runs == 30
-    assert f"29 of {done.coverage.singles.planned:,} single faults at 3 of 100 requests" in text
+    planned, reached = done.coverage.singles.planned, len(done.coverage.reached)
+    assert 10 < reached < 30
+    assert f"29 of {planned:,} single faults at {reached} of 100 requests" in text
     assert "0 of 20 seeds" in text
     assert "cut the search short" in text
 
