@@ -9,11 +9,12 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import until
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import PeerLost
-from dynamo.node.extensions.waiting.wait_queues import LEASE_S
+from dynamo.node.extensions.waiting.wait_queues import LEASE_S, WaitQueues
 from dynamo.rpc.messages.replicas import ForwardUpdate
 from dynamo.rpc.peers import Peers
+from dynamo.storage.engine import Table
 from tests.planted.replacing import replaced
-from tests.simulation.support.copies import primaries
+from tests.simulation.support.copies import primaries, stored_key
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.reshaping import changed
 from tests.simulation.test_promises import KEY, THREE, say, story
@@ -184,3 +185,45 @@ def test_a_waiter_whose_node_reaches_no_majority_of_its_key_gets_an_error():
             world.network.cut(first, other, Cut.REFUSE)
             world.network.cut(other, first, Cut.REFUSE)
         assert (await asyncio.wait_for(task, 10)).startswith("TRYAGAIN")
+
+
+async def waiting_on_a_slow_disk(world, node):
+    """Pops of `k` and `other`, and the queues of a node whose pages are all on its disk."""
+    await say(world, node, "RPUSH other gone")
+    await say(world, node, "LPOP other")
+    await say(world, node, "RPUSH k gone")
+    await say(world, node, "LPOP k")
+    tasks = [await waiting(world, node, key) for key in ("k", "other")]
+    engine = world.machines[node].engine
+    engine.is_cold, engine.read_s = True, lambda: 0.01
+    engine.cache.evict_all()
+    [queues] = [one for one in world.node(node)._parts if isinstance(one, WaitQueues)]
+    return tasks, queues
+
+
+def test_waiters_survive_a_damaged_record_that_their_check_finds_on_a_cold_disk():
+    @story()
+    async def _(world, first, second, _third):
+        tasks, queues = await waiting_on_a_slow_disk(world, first)
+        key = stored_key(world, KEY)
+        storage_key = world.node(first).stores.objects.storage_key(key)
+        world.machines[first].disk.corrupt(Table.OBJECTS, storage_key, world.rng("damage"))
+        queues._schedule_check(key)
+        await asyncio.sleep(1)
+        assert await is_served(world, tasks[0], second, within_s=1)
+        tasks[1].cancel()
+
+
+def test_a_failed_commit_has_all_queues_checked_also_while_a_check_waits_for_the_disk():
+    @story()
+    async def _(world, first, *_others):
+        tasks, queues = await waiting_on_a_slow_disk(world, first)
+        checked, key = set(), stored_key(world, KEY)
+        queues._tickets_to_wake = lambda key, _queue: checked.add(key) or []
+        queues._schedule_check(key)
+        await asyncio.sleep(0.005)
+        queues.mark_suspect(b"")
+        await asyncio.sleep(0.1)
+        assert len(checked) == 2
+        for task in tasks:
+            task.cancel()

@@ -103,6 +103,8 @@ class WaitQueues(Part):
         self._leases: dict[NodeId, _TicketLease] = {}
         self._has_leases = asyncio.Event()
         self._due_keys: dict[bytes, None] = {}
+        self._are_all_due = False
+        self._is_check_under_way = False
         self._wake_ups = 0
         objects.add_companion(self)
 
@@ -133,8 +135,9 @@ class WaitQueues(Part):
 
     def mark_suspect(self, storage_key: bytes) -> None:
         """Recheck all queues: after a failed commit, elements that a pop had taken may be back."""
-        for key in () if self._due_keys else self._queues:
-            self._schedule_check(key)
+        if self._queues:
+            self._are_all_due = True
+            self._check_soon()
 
     # -- tickets ---------------------------------------------------------------------------------
 
@@ -191,18 +194,25 @@ class WaitQueues(Part):
     # -- waking ----------------------------------------------------------------------------------
 
     def _schedule_check(self, key: bytes) -> None:
-        if not self._due_keys:
-            self._loop.call_soon(self._check_due_keys)
         self._due_keys[key] = None
+        self._check_soon()
+
+    def _check_soon(self) -> None:
+        if not self._is_check_under_way:  # it may wait for the disk, and owns its keys meanwhile
+            self._is_check_under_way = True
+            self._loop.call_soon(self._check_due_keys)
 
     def _check_due_keys(self) -> None:
+        if self._are_all_due:
+            self._are_all_due = False
+            self._due_keys |= dict.fromkeys(self._queues)
         self._objects.steps.start(
             partial(self._check_keys, [*islice(self._due_keys, _KEYS_AT_ONCE)])
         )
 
     def _check_keys(self, keys: list[bytes]) -> None:
         self._objects.fetcher.require([*filter(self._queues.__contains__, keys)])
-        self._objects.steps.may_restart = False
+        self._objects.steps.may_restart = self._is_check_under_way = False
         numbers = defaultdict[NodeId, list[int]](list)
         for key in keys:
             del self._due_keys[key]
@@ -210,8 +220,8 @@ class WaitQueues(Part):
                 self._tickets_to_wake(key, self._queues[key]) if key in self._queues else ()
             ):
                 numbers[turn.node].append(turn.number)
-        if self._due_keys:
-            self._loop.call_soon(self._check_due_keys)
+        if self._due_keys or self._are_all_due:
+            self._check_soon()
         for node, some in numbers.items():
             self._wake_ups += len(some)
             self._send(node, WakeTickets(some), RENEWAL_S, self._on_reply)
