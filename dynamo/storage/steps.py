@@ -28,6 +28,12 @@ from dynamo.storage.engine import Engine, KeyRange, Table
 RESTARTS_MAX: Final = 256
 """After this many restarts a step waits for the disk. Its pages may be evicted as they arrive."""
 
+WASTED_S_MAX: Final = 0.5
+"""A step that is awaited waits for the disk once its abandoned attempts took this much CPU time.
+
+A long script may miss one chunk after another, and would repeat all its work for each.
+"""
+
 _BYTES_MAX: Final = 2**28
 
 _P = ParamSpec("_P")
@@ -68,20 +74,27 @@ class StepRunner:
         may_restart: a step is running, and has neither committed nor answered.
     """
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, cpu_s: Callable[[], float] = float) -> None:
+        """`cpu_s` reads the CPU time of this thread. In a simulation steps take none."""
         self.may_restart = False
         self._engine = engine
+        self._cpu_s = cpu_s
 
     async def run(self, step: Callable[_P, _T], /, *args: _P.args, **named: _P.kwargs) -> _T:
         """The result of a step. The caller continues in the same turn of the event loop."""
+        wasted_s = 0.0
         for _ in range(RESTARTS_MAX if self._engine.is_cold else 0):
+            began_s = self._cpu_s()
             try:
                 return self.attempt(partial(step, *args, **named))
             except PageMiss as miss:
                 prefetch = miss.prefetch
+            wasted_s += self._cpu_s() - began_s
             fetched = asyncio.Event()
             prefetch(fetched.set)
             await fetched.wait()
+            if wasted_s >= WASTED_S_MAX:
+                break
         return step(*args, **named)
 
     async def take(self, items: Iterator[_T], count: int = sys.maxsize) -> list[_T]:

@@ -10,6 +10,7 @@ import asyncio
 import queue
 import sys
 import threading
+import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -98,7 +99,7 @@ class LmdbEngine:
         self.get, self.scan, self.count = overlay.get, overlay.scan, overlay.count
         self.get_all, self.keys, self.may_hold = overlay.get_all, overlay.keys, overlay.may_hold
         self.is_cold = False
-        self.steps = StepRunner(self)
+        self.steps = StepRunner(self, time.thread_time)
         self._cached_keys = CachedKeys(overlay, self._lmdb.pages)
         sys.setswitchinterval(min(_SWITCH_INTERVAL_S, sys.getswitchinterval()))
         self._loop = asyncio.get_running_loop()

@@ -119,3 +119,17 @@ def test_a_step_ends_although_its_pages_never_stay():
         return await engine.steps.run(step)
 
     assert on_cold_store(scenario) == (b"v", steps.RESTARTS_MAX, 1)
+
+
+def test_a_costly_step_waits_for_the_disk_once_its_restarts_have_wasted_too_much():
+    async def scenario(engine):
+        costs_s = []
+        engine.steps = steps.StepRunner(engine, lambda: sum(costs_s))
+
+        def long_script():
+            costs_s.append(steps.WASTED_S_MAX / 4)
+            return [engine.get(OBJECTS, key) for key in KEYS]
+
+        return len(await engine.steps.run(long_script)), len(costs_s)
+
+    assert on_cold_store(scenario) == ((len(KEYS), 5), 4, len(KEYS) - 4)
