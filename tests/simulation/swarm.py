@@ -15,7 +15,8 @@ With --regions, a seed draws several clusters that are linked (`regions/trial.py
 those seeds, and every fourth of the others, draws a world of long outages instead (`outages/`).
 Without --regions, every eighth seed from 1000 on draws a world in which one of the store's guards
 fires on many nodes (`guards/`); with `--only guards`, every seed does. Another eighth has
-cold stores on slow disks, where no node may wait for a page on its event loop.
+cold stores on slow disks, where no node may wait for a page on its event loop. So has a seventh
+of the worlds of regions, outages, guards, order and conditions, from seed 1000 on.
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -42,7 +43,14 @@ from tests.simulation.outages.plans import draw as draw_outages
 from tests.simulation.regions import trial as of_regions
 from tests.simulation.support import trial as of_cluster
 from tests.simulation.support.chunks import chunks_of_seed
-from tests.simulation.support.plans import NAMED_SEEDS, Plan, draw, draw_for, with_slow_disks
+from tests.simulation.support.plans import (
+    NAMED_SEEDS,
+    SLOW_READ_S,
+    Plan,
+    draw,
+    draw_for,
+    with_slow_disks,
+)
 from tests.simulation.support.stored_trees import trees_of_seed
 from tests.simulation.support.trial import Result
 
@@ -84,20 +92,22 @@ def _on_its_disks(seed: int, plan: Plan) -> Plan:
 
 
 def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Result:
+    read_s = SLOW_READ_S if seed >= NAMED_SEEDS and seed % 7 == 2 else None
+    how = {"keep_all": keep_all, "read_s": read_s}
     if only == ORDER:
-        return of_ordering.follow(seed, draw_ordering(seed), keep_all=keep_all)
+        return of_ordering.follow(seed, draw_ordering(seed), **how)
     if only == CONDITIONS:
-        return of_conditions.follow(seed, of_conditions.draw(seed), keep_all=keep_all)
+        return of_conditions.follow(seed, of_conditions.draw(seed), **how)
     if only == GUARDS or (not only and has_guards(seed, regions=regions)):
-        return of_guards.follow(seed, draw_guards(seed), keep_all=keep_all)
+        return of_guards.follow(seed, draw_guards(seed), **how)
     if only:
         return of_cluster.follow(
             seed, _on_its_disks(seed, draw_for(seed, FEATURES[only])), keep_all=keep_all
         )
     if has_outages(seed, regions=regions):
-        return of_outages.follow(seed, draw_outages(seed, regions=regions), keep_all=keep_all)
+        return of_outages.follow(seed, draw_outages(seed, regions=regions), **how)
     if regions:
-        return of_regions.follow(seed, keep_all=keep_all)
+        return of_regions.follow(seed, **how)
     return of_cluster.follow(seed, _on_its_disks(seed, draw(seed)), keep_all=keep_all)
 
 

@@ -53,9 +53,9 @@ def draw(seed):
     return replace(plan, is_configured=not past or rng.random() < 0.5)
 
 
-def follow(seed, plan, *, keep_all=False):
+def follow(seed, plan, *, keep_all=False, read_s=None):
     """Run the world of a plan, as `support.trial.follow`."""
-    messages, options = FaultyMessages(), replace(plan.options, keep_all=keep_all)
+    messages, options = FaultyMessages(), replace(plan.options, keep_all=keep_all, read_s=read_s)
     with messages.installed():
         return in_world(seed, options, lambda world: ConditionsTrial(world, plan, messages).run())
 

@@ -36,9 +36,9 @@ OPTIONS = Options(
 )
 
 
-def follow(seed, plan, *, keep_all=False):
+def follow(seed, plan, *, keep_all=False, read_s=None):
     """Run the world of a plan, as `support.trial.follow`."""
-    options = replace(OPTIONS, nodes=plan.nodes, seeds=plan.nodes, keep_all=keep_all)
+    options = replace(OPTIONS, nodes=plan.nodes, seeds=plan.nodes, keep_all=keep_all, read_s=read_s)
     return in_world(seed, options, lambda world: _run(world, plan), excused=BAD_DISK_ERRORS)
 
 
@@ -57,8 +57,9 @@ async def _run(world, plan):
         await asyncio.sleep(SETTLED_S)
         for client in clients:
             await client.judge()
+    violations = [violation for client in clients for violation in client.violations]
     return Result(
-        violations=[violation for client in clients for violation in client.violations],
+        violations=violations or world.stalls.broken_rules(),
         digest=world.trace.digest(),
         trace=str(world.trace),
         seen=sum((client.counts for client in clients), Counter([f"trigger {plan.trigger}"])),

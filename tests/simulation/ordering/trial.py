@@ -35,9 +35,9 @@ COLLECTED_S_MAX = 25.0
 LEAP_NOTICED_S_MAX = INTERVAL_S + 2 * CHECK_S
 
 
-def follow(seed, plan, *, keep_all=False):
+def follow(seed, plan, *, keep_all=False, read_s=None):
     """Run the world of a plan, as `support.trial.follow`."""
-    messages, options = FaultyMessages(), replace(plan.options, keep_all=keep_all)
+    messages, options = FaultyMessages(), replace(plan.options, keep_all=keep_all, read_s=read_s)
     with messages.installed():
         return in_world(seed, options, lambda world: OrderingTrial(world, plan, messages).run())
 
@@ -71,6 +71,7 @@ class OrderingTrial:
         for key in self._all_keys:
             await key.read_at_last()
             key.judge(math.inf if "clock" in plan.events else 0.01 + plan.clocks_ms / 1000)
+        violations += world.stalls.broken_rules()
         counts = [self._counts, self._messages.counts, *(key.counts for key in self._all_keys)]
         return Result(
             violations=[one for key in self._all_keys for one in key.violations] + violations,

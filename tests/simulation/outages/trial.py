@@ -45,9 +45,10 @@ LOOSE = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
 RECOVERED_S_MAX = 120.0
 
 
-def follow(seed, plan, *, keep_all=False):
+def follow(seed, plan, *, keep_all=False, read_s=None):
     """Run the world of a plan, as `support.trial.follow`."""
-    options = replace(options_of(plan.stragglers_s_max, nodes=plan.nodes["eu"]), keep_all=keep_all)
+    options = options_of(plan.stragglers_s_max, nodes=plan.nodes["eu"])
+    options = replace(options, keep_all=keep_all, read_s=read_s)
     excused = BAD_DISK_ERRORS if plan.disk_bytes else ()
     return in_world(seed, options, lambda world: _run(world, seed, plan), excused=excused)
 
@@ -67,6 +68,7 @@ async def _run(world, seed, plan):
     services = [one.service for one in globe.worlds.values()]
     broken = [each for one in services for each in one.broken_rules(has_spikes=False)]
     broken += await lasting_wrong_chunks(*globe.worlds.values())
+    broken += [each for one in globe.worlds.values() for each in one.stalls.broken_rules()]
     return Result(
         violations=history.violations + broken,
         digest=world.trace.digest(),

@@ -240,7 +240,7 @@ async def _trial(globe, rng):
     if any(MARKER.encode() in stream for stream in globe.streams):
         clients.broken.append("resident data has crossed the link")
     for world in worlds:
-        clients.broken += map(str, world.service.broken_rules())
+        clients.broken += map(str, world.service.broken_rules() + world.stalls.broken_rules())
         clients.seen += world.service.counts
     clients.broken += map(str, await lasting_wrong_chunks(*worlds))
     counted = sum((world.sum_counters() for world in worlds), Counter())
@@ -269,7 +269,7 @@ async def _calm(globe, troubles):
     return worlds
 
 
-def follow(seed, *, keep_all=False):
+def follow(seed, *, keep_all=False, read_s=None):
     """As `support.trial.follow`, but the plan is drawn on the way."""
     rng = random.Random(f"{seed}/regions")
     options = options_of(rng.choice((1.0, 2.0)), link_queue_keys_max=rng.choice((4, 100_000)))
@@ -286,4 +286,4 @@ def follow(seed, *, keep_all=False):
             virtual_s=globe.loop.time(),
         )
 
-    return on_globe(story, replace(options, keep_all=keep_all), seed=seed)
+    return on_globe(story, replace(options, keep_all=keep_all, read_s=read_s), seed=seed)

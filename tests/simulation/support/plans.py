@@ -167,9 +167,12 @@ def draw(seed: int, features: Mapping[str, type] = FEATURES) -> Plan:
     return plan
 
 
+SLOW_READ_S = (0.0005, 0.002)
+
+
 def with_slow_disks(plan: Plan) -> Plan:
     """The same, with stores that are far larger than memory, on network disks."""
-    return replace(plan, options=replace(plan.options, read_s=(0.0005, 0.002)))
+    return replace(plan, options=replace(plan.options, read_s=SLOW_READ_S))
 
 
 def _with_daily_troubles(rng: random.Random, plan: Plan) -> Plan:
