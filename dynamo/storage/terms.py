@@ -38,6 +38,9 @@ _TABLE: Final = Table.TERMS
 _COMPLETE_MARK: Final = b"terms"
 """The key of the `META` row which records that all objects have been indexed."""
 
+_LOST_MAX: Final = 10_000
+"""The surplus entries of further corrupt objects wait for a query, or for the daily scan."""
+
 _encode_storage_keys = msgspec.msgpack.Encoder().encode
 _decode_storage_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 
@@ -57,25 +60,30 @@ class TermIndex:
         self._engine = engine
         self.is_kept = self.is_complete = engine.get(Table.META, _COMPLETE_MARK) is not None
         self._is_used = bool(engine.keys(_TABLE, b"", None, 1))
+        self._lost: set[bytes] = set()  # the storage keys of objects that were found corrupt
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
         """Append the secondary index updates for these object changes to their batch."""
         if self.is_kept:
             if self._is_used and self._engine.steps.may_restart:
-                self._require_lists(one.storage_key for one in changes if one.before is UNREAD)
+                self._require_lists(one.storage_key for one in filter(self._is_unread, changes))
             for change in changes:
-                if change.is_plain:
+                if change.is_plain and change.storage_key not in self._lost:
                     continue
                 after = index_entries(change.after)
                 if after or self._is_used:
                     self._follow(change, after, batch)
         return None
 
+    def _is_unread(self, change: ObjectChange) -> bool:
+        """Whether only the list of an object tells its former entries."""
+        return change.before is UNREAD or (not change.before and change.storage_key in self._lost)
+
     def _follow(
         self, change: ObjectChange, after: Sequence[tuple[bytes, bytes]], batch: list[Operation]
     ) -> None:
         former: Sequence[bytes] = ()
-        if change.before is UNREAD:
+        if self._is_unread(change):
             former = self._listed(change.storage_key)
         elif (before := index_entries(change.before)) and before != after:
             former = _storage_keys(change.key, before)
@@ -127,7 +135,9 @@ class TermIndex:
         return False
 
     def mark_suspect(self, storage_key: bytes) -> None:
-        """Do nothing: a corrupt object stays indexed, so that queries ask other replicas for it."""
+        """A corrupt object stays indexed until it is replaced, so that queries ask for it."""
+        if self._is_used and len(self._lost) < _LOST_MAX:
+            self._lost.add(storage_key)
 
     def is_right(self, object_storage_key: bytes, key: bytes, state: bytes) -> bool:
         """Whether the object at a storage key has the durable entries of this state.

@@ -34,7 +34,8 @@ UNREPAIRED = replace(
 
 async def store(world, name, user, at="n1", **asked):
     def put(api):
-        value = Value(body=b"v", indexes=(("user_bin", user),), modified_at_ms=api.wall_ms())
+        indexes = (("user_bin", user),) if user else ()
+        value = Value(body=b"v", indexes=indexes, modified_at_ms=api.wall_ms())
         return api.objects.put(key_of(name), value, None, RequestOptions(**asked), 10)
 
     await world.ask(at, put)
@@ -195,6 +196,19 @@ def test_entries_follow_their_keys_to_a_new_node_and_go_with_expired_keys():
     cluster = replace(THREE.cluster, stragglers_s_max=2.0)
     calm = replace(THREE.settings, heartbeat_interval_s=2.0, gossip_interval_s=2.0)
     in_world(1, replace(THREE, cluster=cluster, settings=calm), scenario)
+
+
+def test_a_damaged_record_leaves_no_entries_when_a_state_without_any_replaces_it():
+    async def scenario(world):
+        await world.start_all()
+        await store(world, "k", "ann", w=3)
+        place = world.node("n1").stores.objects.storage_key(encode_key(key_of("k")))
+        world.corrupt("n1", Table.OBJECTS, place, world.rng("rot"))
+        await store(world, "k", None, at="n2", w=3)
+        await asyncio.sleep(1)
+        assert entries(world, "n1") == entries(world, "n2") == []
+
+    in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])
 
 
 def test_a_damaged_record_is_asked_of_others_and_scrubbing_stores_lost_entries_again():
