@@ -12,7 +12,6 @@ from unittest import mock
 
 import pytest
 
-from chaos.errors import SettingError
 from chaos.simulation.application import Application, application
 from chaos.simulation.io_guard import GUARDED_SITES, RealIoError
 from chaos.simulation.loop import simulate
@@ -129,7 +128,7 @@ def test_a_clock_that_is_frozen_already_is_named_and_nothing_stays_replaced():
     real = time.monotonic
     with (
         mock.patch("time_machine.travel", side_effect=refusal),
-        pytest.raises(SettingError, match="freezegun"),
+        pytest.raises(RealIoError, match="a frozen clock"),
     ):
         in_application(print)
     assert time.monotonic is real

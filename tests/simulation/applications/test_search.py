@@ -14,7 +14,7 @@ from chaos.testing.runs.failures import Hang
 from chaos.testing.runs.stage import NeedsRealPorts
 from chaos.testing.search.report import WHY_RUNS_DIFFER, format_failure
 from dynamo import TEXT, DynamoError, QuorumError, SyncClient
-from tests.simulation.applications.running import case_of, passes, run, search_of
+from tests.applications.running import case_of, passes, run, search_of
 
 pytestmark = pytest.mark.slow
 

@@ -8,9 +8,7 @@ import textwrap
 
 import pytest
 
-from tests.simulation.applications.running import ROOT, pytest_in
-
-pytestmark = pytest.mark.slow
+from tests.applications.running import ROOT, pytest_in
 
 MANUAL = (ROOT / "docs/learn/your-tests.md").read_text()
 AMPLE = "--dynamo-budget=9000"

@@ -12,7 +12,7 @@ from chaos.testing.runs.runner import Runner
 from chaos.testing.search.search import Search
 from chaos.testing.search.settings import SearchSettings
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 NODES = SearchSettings().node_names
 
 

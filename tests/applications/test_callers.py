@@ -11,9 +11,7 @@ import pytest
 import redis
 import redis.asyncio
 
-from tests.simulation.applications.running import passes
-
-pytestmark = pytest.mark.slow
+from tests.applications.running import passes
 
 both_ways = pytest.mark.parametrize("real_ports", [False, True], ids=["virtual", "real"])
 

@@ -17,9 +17,7 @@ from chaos.errors import ClusterError, SettingError
 from chaos.testing.runs.failures import Crash, Hang
 from chaos.testing.runs.relay import Relay
 from dynamo import DynamoError, QuorumError
-from tests.simulation.applications import running
-
-pytestmark = pytest.mark.slow
+from tests.applications import running
 
 
 def passes(test, faults="", **options):

@@ -3,9 +3,7 @@
 import coverage
 import pytest
 
-from tests.simulation.applications.running import pytest_in
-
-pytestmark = pytest.mark.slow
+from tests.applications.running import pytest_in
 
 PROJECT = """
 import pytest, warnings

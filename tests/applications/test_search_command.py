@@ -14,8 +14,6 @@ import pytest
 
 from chaos.clusters.local.ports import free_base_port
 
-pytestmark = pytest.mark.slow
-
 SEARCH = [sys.executable, "-m", "dynamo", "chaos", "search"]
 BRIEF = ["--nodes", "3", "--fault", "lose-replies", "--pairs", "0", "--seeds", "0"]
 
