@@ -204,6 +204,8 @@ def test_a_damaged_record_leaves_no_entries_when_a_state_without_any_replaces_it
         await store(world, "k", "ann", w=3)
         place = world.node("n1").stores.objects.storage_key(encode_key(key_of("k")))
         world.corrupt("n1", Table.OBJECTS, place, world.rng("rot"))
+        assert await found(world, "ann") == ["k"]
+        await asyncio.sleep(1)  # n1 has checked the record, and will not do so again
         await store(world, "k", None, at="n2", w=3)
         await asyncio.sleep(1)
         assert entries(world, "n1") == entries(world, "n2") == []
