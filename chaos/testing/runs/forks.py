@@ -10,7 +10,7 @@ import threading
 import time
 import traceback
 import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from multiprocessing.connection import Connection, Pipe
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar
@@ -25,6 +25,9 @@ _HANG_SIGNAL: Final = signal.SIGUSR2
 _TEARDOWN_S_MAX: Final = 5.0
 """How long an interrupted child may take to tear its fixtures down, before it is killed."""
 
+_EXIT_POLL_S: Final = 0.2
+"""A crash does not close the pipe if a fork of the child has it. conda's Python has no pidfd."""
+
 _PR_SET_CHILD_SUBREAPER: Final = 36  # sys/prctl.h
 
 
@@ -35,19 +38,27 @@ def read_real_clock_s() -> float:
 
 def is_readable(connection: Connection, within_s: float) -> bool:
     """As `Connection.poll`, which never times out on a frozen clock."""
-    return _poll([connection.fileno()], within_s)
+    return _poll([connection], within_s)
 
 
-def _poll(descriptors: Iterable[int], within_s: float) -> bool:
+def _poll(connections: Iterable[Connection], within_s: float) -> bool:
     poller = select.poll()
-    for descriptor in descriptors:
-        poller.register(descriptor, select.POLLIN)
-    return bool(poller.poll(min(within_s, 1e6) * 1000))
+    for connection in connections:
+        poller.register(connection, select.POLLIN)
+    return bool(poller.poll(within_s * 1000))
 
 
-def _wait_for_first(forks: Iterable["Fork[Any]"], within_s: float) -> bool:
+def _wait_for_first(forks: Sequence["Fork[Any]"], within_s: float) -> bool:
     """Whether one of the children has a result, or has exited."""
-    return _poll([end for one in forks for end in one.end_notices], within_s)
+    until_s = read_real_clock_s() + within_s
+    while True:
+        left_s = max(until_s - read_real_clock_s(), 0.0)
+        if _poll([one.results for one in forks], min(left_s, _EXIT_POLL_S)):
+            return True
+        if any(os.waitid(os.P_PID, one.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) for one in forks):
+            return True
+        if not left_s:
+            return False
 
 
 class Fork(Generic[T]):
@@ -55,11 +66,11 @@ class Fork(Generic[T]):
 
     Attributes:
         pid: the child's, which also leads a session of its own.
-        end_notices: the descriptors of which one becomes readable when it has ended.
+        results: brings what the function has returned or raised.
     """
 
     def __init__(self, work: Callable[[], T]) -> None:
-        self._results, sender = Pipe(duplex=False)
+        self.results, sender = Pipe(duplex=False)
         lifeline, self._lifeline = os.pipe()
         self._is_busy = True
         pool_workers = [one for one in threading.enumerate() if _is_pool_worker(one)]
@@ -70,8 +81,6 @@ class Fork(Generic[T]):
             self._live_as_child(work, sender, lifeline, pool_workers)
         sender.close()
         os.close(lifeline)
-        self._exit_notice = os.pidfd_open(self.pid)
-        self.end_notices = self._results.fileno(), self._exit_notice
 
     def __enter__(self) -> Self:
         return self
@@ -87,8 +96,7 @@ class Fork(Generic[T]):
                 os.killpg(self.pid, signal.SIGKILL)  # those whose parent has crashed
             os.waitpid(self.pid, 0)
             os.close(self._lifeline)
-            os.close(self._exit_notice)
-            self._results.close()
+            self.results.close()
 
     def wait(self, timeout_s: float, server: "Fork[Any] | None" = None) -> T:
         """What the function returns or raises. After the timeout, `Hang` is raised inside it.
@@ -111,9 +119,9 @@ class Fork(Generic[T]):
                 raise Hang(f"the test has not ended after {timeout_s:.0f} s of real time")
         self._is_busy = False
         try:
-            if not is_readable(self._results, 0):
+            if not is_readable(self.results, 0):
                 raise EOFError
-            result, error = self._results.recv()
+            result, error = self.results.recv()
         except (EOFError, OSError):
             raise Crash(f"the process of the test {self._describe_exit()}") from None
         if error is not None:
