@@ -41,9 +41,9 @@ from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageMemory
-from dynamo.storage.engine import Table
 from dynamo.storage.level_lock import MemoryLevelLock
 from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.tables import Table
 
 T = TypeVar("T")
 

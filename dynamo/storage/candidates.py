@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import KEYS, name_in
-from dynamo.storage.engine import KEY_BYTES_MAX, Engine, KeyRange, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, Engine
 from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
@@ -21,6 +21,7 @@ from dynamo.storage.records import (
     next_storage_key,
     partition_prefix,
 )
+from dynamo.storage.tables import KeyRange, Table
 from dynamo.storage.terms import field_prefix
 
 _STORAGE_KEYS_AT_ONCE_MAX = 256

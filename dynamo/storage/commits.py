@@ -20,8 +20,8 @@ from dynamo.storage.engine import (
     CommitCounts,
     OnCommit,
     RemovalBatch,
-    Table,
 )
+from dynamo.storage.tables import Table
 
 _OPERATION_BYTES = 256
 """The memory of an operation besides its key and value: tuples, objects, a callback."""

@@ -4,32 +4,16 @@ Nodes run on `disk/lmdb_engine.py`, simulations and tests on `memory_engine.py`.
 nothing but what this file promises.
 """
 
-import enum
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, ClassVar, NamedTuple, Protocol, TypeVar
+from collections.abc import Callable, Sequence
+from typing import ClassVar, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
 from dynamo.errors import StorageError
-
-if TYPE_CHECKING:
-    from dynamo.storage.steps import StepRunner
+from dynamo.storage.steps import PageCache, StepRunner
+from dynamo.storage.tables import Table
 
 _T = TypeVar("_T")
-
-
-class Table(enum.StrEnum):
-    """The tables of a node. The value is the name on disk and never changes."""
-
-    META = "meta"
-    OBJECTS = "objects"
-    HINTS = "hints_by_partition"
-    HINT_ORDER = "hint_order"
-    TREES = "trees"
-    TOMBSTONES = "tombstones"
-    EXPIRIES = "expiries"  # empty at level 1, whose releases refuse a log that names it
-    TERMS = "terms"  # likewise empty below level 3
-    CHUNKS = "chunks"  # likewise empty below level 4
 
 
 # The log stores operations as msgspec encodes them: tags and fields are part of the stored format.
@@ -103,22 +87,7 @@ class Size(NamedTuple):
     unused_bytes: int = 0
 
 
-TableKeys = Mapping[Table, Sequence[bytes]]
-"""Some keys of each of some tables."""
-
-
-class KeyRange(NamedTuple):
-    """The rows that `Engine.scan` reads with these arguments; without `values`, `Engine.keys`."""
-
-    table: Table
-    start: bytes
-    stop: bytes | None
-    limit: int
-    bytes_max: int | None = None
-    values: bool = True
-
-
-class Engine(Protocol):
+class Engine(PageCache, Protocol):
     """What a node needs of its disk. All methods are called on the event loop and return at once.
 
     Promises:
@@ -133,12 +102,10 @@ class Engine(Protocol):
           and drops keys. A `RemovalBatch` may add bytes, but leaves at least half of the reserve.
 
     Attributes:
-        is_cold: reads often have to wait for the disk, so they should be prefetched.
         steps: runs code whose reads must not wait. In a step any read may raise `PageMiss`.
     """
 
-    is_cold: bool
-    steps: "StepRunner"
+    steps: StepRunner
 
     def get(self, table: Table, key: bytes) -> bytes | None:
         """The committed value, or None.
@@ -194,26 +161,6 @@ class Engine(Protocol):
         Raises:
             StorageError: the disk cannot be read.
         """
-        ...
-
-    def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """The keys for which `get` would wait for the disk; none unless the store is cold."""
-        ...
-
-    def is_range_cached(self, rows: KeyRange) -> bool:
-        """Whether a scan would not wait for the disk. True unless the store is cold."""
-        ...
-
-    def prefetch(self, keys: TableKeys, bytes_max: int, on_done: Callable[[], None]) -> None:
-        """Load values into the cache in the background, so that `get` will not block the loop.
-
-        It ends after `bytes_max` of a table, or at an error.
-        `on_done` is called then, perhaps at once.
-        """
-        ...
-
-    def prefetch_ranges(self, ranges: Sequence[KeyRange], on_done: Callable[[], None]) -> None:
-        """As `prefetch`, for scans."""
         ...
 
     def read(

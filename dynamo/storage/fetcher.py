@@ -14,9 +14,10 @@ from functools import partial
 from itertools import filterfalse
 from typing import Final, TypeVar
 
-from dynamo.storage.engine import Engine, Table
+from dynamo.storage.engine import Engine
 from dynamo.storage.large_objects import LargeObjects, head_storage_key
 from dynamo.storage.records import PARTITION_BYTES, unseal_in_steps
+from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex
 
 _BYTES_MAX: Final = 2**28

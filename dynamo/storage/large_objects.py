@@ -17,8 +17,9 @@ from dynamo.core.codec import clock_of
 from dynamo.core.merkle import digest_of
 from dynamo.errors import Corrupted, Overloaded, StorageError
 from dynamo.storage.companions import ObjectChange, OnQueued
-from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow, Table
+from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow
 from dynamo.storage.records import after_prefix, seal, storage_key_of, unseal
+from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex
 
 LARGE_BYTES_MIN: Final = 2**18

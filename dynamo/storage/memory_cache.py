@@ -11,7 +11,8 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from dynamo.storage.engine import Batch, Table
+from dynamo.storage.engine import Batch
+from dynamo.storage.tables import Table
 
 CACHED_S: Final = 0.25
 """How long a page stays after its last use."""

@@ -21,18 +21,10 @@ from typing import TypeVar
 
 from dynamo.errors import CommitFailed, NoRoom, StorageError
 from dynamo.storage.commits import CommitQueue, QueuedCommit, added_bytes, may_use_reserve
-from dynamo.storage.engine import (
-    CommitCounts,
-    KeyRange,
-    OnCommit,
-    Operation,
-    PutRow,
-    Size,
-    Table,
-    TableKeys,
-)
+from dynamo.storage.engine import CommitCounts, OnCommit, Operation, PutRow, Size
 from dynamo.storage.memory_cache import MemoryCache
 from dynamo.storage.steps import StepRunner
+from dynamo.storage.tables import KeyRange, Table, TableKeys
 
 _T = TypeVar("_T")
 

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import Bucket, decode_key, encode_bucket
 from dynamo.errors import CodecError, Corrupted, StorageError
-from dynamo.storage.engine import KEY_BYTES_MAX, Engine, KeyRange, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, Engine
 from dynamo.storage.fetcher import Fetcher
 from dynamo.storage.large_objects import LargeObjects
 from dynamo.storage.pages import PAGE_BYTES_MAX, Page, read_page
@@ -28,6 +28,7 @@ from dynamo.storage.records import (
     storage_key_of,
     unseal,
 )
+from dynamo.storage.tables import KeyRange, Table
 from dynamo.storage.tree_index import TreeIndex
 
 _TABLE = Table.OBJECTS

@@ -42,18 +42,11 @@ from dynamo.storage.chunks.store import ChunkStore
 from dynamo.storage.collected import RecentlyCollected
 from dynamo.storage.companions import UNREAD, Companion, ObjectChange
 from dynamo.storage.dropped import DroppedBuckets
-from dynamo.storage.engine import (
-    DeleteRow,
-    Engine,
-    OnCommit,
-    Operation,
-    PutRow,
-    RemovalBatch,
-    Table,
-)
+from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, PutRow, RemovalBatch
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal
+from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex, state_digest
 from dynamo.storage.unverified import UnverifiedKeys
 

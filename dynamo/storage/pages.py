@@ -2,7 +2,8 @@
 
 from collections.abc import Callable
 
-from dynamo.storage.engine import Engine, KeyRange, Table
+from dynamo.storage.engine import Engine
+from dynamo.storage.tables import KeyRange, Table
 
 Page = tuple[list[tuple[bytes, bytes]], bool]
 """Encoded keys with their states, in the order of their storage keys; whether more follow.

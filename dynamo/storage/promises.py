@@ -17,7 +17,8 @@ from dynamo.core.codec import are_all_stamped, stamps_in
 from dynamo.core.stamps import INSTANT_US_MAX, latest_instant
 from dynamo.errors import StorageError
 from dynamo.storage.companions import ObjectChange, OnQueued
-from dynamo.storage.engine import Engine, OnCommit, Operation, PutRow, Table
+from dynamo.storage.engine import Engine, OnCommit, Operation, PutRow
+from dynamo.storage.tables import Table
 
 _FLOOR: Final = b"floor"
 _TERM: Final = b"term/%d"

@@ -20,10 +20,10 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import filterfalse
-from typing import Final, ParamSpec, TypeVar
+from typing import Final, ParamSpec, Protocol, TypeVar
 
 from dynamo.errors import DynamoError
-from dynamo.storage.engine import Engine, KeyRange, Table
+from dynamo.storage.tables import KeyRange, Table, TableKeys
 
 RESTARTS_MAX: Final = 256
 """After this many restarts a step waits for the disk. Its pages may be evicted as they arrive."""
@@ -38,6 +38,36 @@ _BYTES_MAX: Final = 2**28
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
+
+
+class PageCache(Protocol):
+    """What steps need of an `Engine`.
+
+    Attributes:
+        is_cold: reads often have to wait for the disk, so they should be prefetched.
+    """
+
+    is_cold: bool
+
+    def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
+        """The keys for which `get` would wait for the disk; none unless the store is cold."""
+        ...
+
+    def is_range_cached(self, rows: KeyRange) -> bool:
+        """Whether a scan would not wait for the disk. True unless the store is cold."""
+        ...
+
+    def prefetch(self, keys: TableKeys, bytes_max: int, on_done: Callable[[], None]) -> None:
+        """Load values into the cache in the background, so that `get` will not block the loop.
+
+        It ends after `bytes_max` of a table, or at an error.
+        `on_done` is called then, perhaps at once.
+        """
+        ...
+
+    def prefetch_ranges(self, ranges: Sequence[KeyRange], on_done: Callable[[], None]) -> None:
+        """As `prefetch`, for scans."""
+        ...
 
 
 class PageMiss(BaseException):
@@ -74,7 +104,7 @@ class StepRunner:
         may_restart: a step is running, and has neither committed nor answered.
     """
 
-    def __init__(self, engine: Engine, cpu_s: Callable[[], float] = float) -> None:
+    def __init__(self, engine: PageCache, cpu_s: Callable[[], float] = float) -> None:
         """`cpu_s` reads the CPU time of this thread. In a simulation steps take none."""
         self.may_restart = False
         self._engine = engine

@@ -22,16 +22,9 @@ from dynamo.core.codec import index_entries
 from dynamo.core.ids import generation_prefix
 from dynamo.core.queries.rows import row_start
 from dynamo.storage.companions import UNREAD, ObjectChange, OnQueued
-from dynamo.storage.engine import (
-    KEY_BYTES_MAX,
-    DeleteRow,
-    Engine,
-    OnCommit,
-    Operation,
-    PutRow,
-    Table,
-)
+from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import storage_key_of
+from dynamo.storage.tables import Table
 
 _TABLE: Final = Table.TERMS
 

@@ -25,17 +25,9 @@ from typing import NamedTuple
 from dynamo.core.chunks.heads import whole_bytes
 from dynamo.core.deaths import death_ms
 from dynamo.storage.companions import UNREAD, ObjectChange, OnQueued
-from dynamo.storage.engine import (
-    KEY_BYTES_MAX,
-    DeleteRow,
-    Engine,
-    KeyRange,
-    OnCommit,
-    Operation,
-    PutRow,
-    Table,
-)
+from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, storage_key_of
+from dynamo.storage.tables import KeyRange, Table
 
 _TIME_BYTES = 8
 _SIZE_BYTES = 4

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from dynamo.core.merkle import digest_of, position_of
 from dynamo.errors import Corrupted
-from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, Operation, PutRow, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, Operation, PutRow
 from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
@@ -27,6 +27,7 @@ from dynamo.storage.records import (
     storage_key_of,
     unseal,
 )
+from dynamo.storage.tables import Table
 from dynamo.storage.tree_journal import TreeJournal
 
 _TABLE = Table.TREES

@@ -27,16 +27,9 @@ from typing import Final
 import msgspec
 
 from dynamo.errors import Corrupted, StorageError
-from dynamo.storage.engine import (
-    TREES_PREFIX,
-    DeleteRow,
-    Engine,
-    OnCommit,
-    Operation,
-    PutRow,
-    Table,
-)
+from dynamo.storage.engine import TREES_PREFIX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal, unseal
+from dynamo.storage.tables import Table
 
 PREFIX: Final = TREES_PREFIX + b"j"
 

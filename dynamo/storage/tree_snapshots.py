@@ -16,8 +16,9 @@ import zstandard
 from dynamo.core.merkle import HashTree
 from dynamo.errors import Corrupted
 from dynamo.storage.bucket_ns import BucketNs
-from dynamo.storage.engine import TREES_PREFIX, Engine, PutRow, Table
+from dynamo.storage.engine import TREES_PREFIX, Engine, PutRow
 from dynamo.storage.records import after_prefix, partition_prefix, seal, unseal
+from dynamo.storage.tables import Table
 from dynamo.storage.tree_journal import IndexChange, TreeJournal
 
 HEADER_KEY: Final = TREES_PREFIX + b"h"

@@ -14,8 +14,9 @@ from hashlib import sha256
 from typing import Final
 
 from dynamo.storage.companions import ObjectChange
-from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow, Table
+from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow
 from dynamo.storage.records import after_prefix
+from dynamo.storage.tables import Table
 
 _PREFIX: Final = b"unverified/"
 

@@ -22,7 +22,8 @@ from dynamo.storage.disk.lmdb_store import CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log.frames import encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
+from dynamo.storage.tables import Table
 from tests.benchmarks.figures import memory_mb, tell
 from tests.unit.storage.engines import committed
 

@@ -35,8 +35,8 @@ from dynamo.core.merkle import position_of
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import COMMAND
 from dynamo.storage import tree_index
-from dynamo.storage.engine import Table
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, unseal
+from dynamo.storage.tables import Table
 from tests.benchmarks.figures import tell
 from tests.cluster.harness import free_base_port
 

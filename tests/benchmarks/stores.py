@@ -15,9 +15,9 @@ import lmdb
 from dynamo.client.client import Client
 from dynamo.core.deaths import death_ms
 from dynamo.core.merkle import hash_halves, position_of
-from dynamo.storage.engine import Table
 from dynamo.storage.hints.hint_format import HintRow, hint_storage_key, replacing
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, unseal
+from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import entry_for, state_digest, storage_key_in
 from dynamo.storage.tree_snapshots import HEADER_KEY
 from tests.unit.resp.talk import connected

@@ -20,7 +20,8 @@ from dynamo.local.node_process import ProcessState
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
+from dynamo.storage.tables import Table
 from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.unit.storage.engines import committed
 

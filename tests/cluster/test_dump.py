@@ -10,7 +10,7 @@ import pytest
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.lmdb_check import open_without_lock
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.cluster.witnesses import Witnesses
 from tests.simulation.support.chunks import missing_and_left_over

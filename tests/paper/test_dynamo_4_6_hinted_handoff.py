@@ -18,7 +18,7 @@ from dynamo.core.cluster.ring import ring_of
 from dynamo.core.ids import NodeId, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, hints, holders
 from tests.simulation.support.scenario import in_world

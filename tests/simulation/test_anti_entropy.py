@@ -21,7 +21,7 @@ from dynamo.errors import BadRequest
 from dynamo.node.calls import Send, committed
 from dynamo.node.node import Node
 from dynamo.node.sync import orphans
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
 from tests.simulation.support.scenario import in_world

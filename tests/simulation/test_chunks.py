@@ -20,7 +20,8 @@ from dynamo.core.moves.changes import Changes
 from dynamo.errors import BadRequest, CodecError, NotReady
 from dynamo.node.extensions.chunks import dumps
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX
-from dynamo.storage.engine import DeleteRow, Table
+from dynamo.storage.engine import DeleteRow
+from dynamo.storage.tables import Table
 from tests.planted import chunk_storage_bugs as bugs
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.chunks import ALL, lasting_wrong_chunks, small_chunks

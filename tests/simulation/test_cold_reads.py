@@ -11,8 +11,8 @@ from chaos.simulation.world import Options
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
-from dynamo.storage.engine import Table
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
+from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.plans import draw
 from tests.simulation.support.scenario import in_world

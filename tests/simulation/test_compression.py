@@ -15,8 +15,8 @@ from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError
-from dynamo.storage.engine import Table
 from dynamo.storage.records import PARTITION_BYTES, unseal
+from dynamo.storage.tables import Table
 from tests.simulation.support.plans import draw_steady
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket

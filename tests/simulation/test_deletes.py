@@ -15,7 +15,7 @@ from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from dynamo.node import pacing
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.search import sized
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, holders, primaries

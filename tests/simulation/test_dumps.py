@@ -21,8 +21,8 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, LevelTooLow, NotReady, QuorumError, RequestError
 from dynamo.node.extensions.coverage import dump_reader, scans
-from dynamo.storage.engine import Table
 from dynamo.storage.records import partition_prefix, storage_key_of
+from dynamo.storage.tables import Table
 from tests.search import sized
 from tests.simulation.support.asking import content, delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries, unsettled

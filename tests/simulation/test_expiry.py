@@ -13,7 +13,7 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import encode_key
 from dynamo.core.metrics import values_by_name
 from dynamo.core.values import Value
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.planted import expiry_bugs
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders

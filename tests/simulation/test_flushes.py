@@ -23,7 +23,7 @@ from dynamo.node.extensions.coverage import key_counter, scans
 from dynamo.node.extensions.generations import flusher
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.sync.partition_copier import CopyCursor
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.planted import flush_bugs
 from tests.planted.replacing import replaced
 from tests.simulation.keys.clients import KeyClients

@@ -15,8 +15,8 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from dynamo.node.extensions.coverage import scans
 from dynamo.node.node import Node
-from dynamo.storage.engine import Table
 from dynamo.storage.records import storage_key_of
+from dynamo.storage.tables import Table
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, primaries, unsettled
 from tests.simulation.support.scenario import in_world

@@ -16,7 +16,8 @@ from dynamo.errors import LevelTooLow, QuorumError
 from dynamo.node.extensions.coverage import queries
 from dynamo.node.extensions.coverage.index_builder import IndexBuilder
 from dynamo.node.extensions.coverage.query_answers import QueryAnswers
-from dynamo.storage.engine import DeleteRow, PutRow, Table
+from dynamo.storage.engine import DeleteRow, PutRow
+from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world

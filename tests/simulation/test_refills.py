@@ -14,7 +14,7 @@ from dynamo.node.sync import partition_copier, partition_pages
 from dynamo.node.sync.state_puller import UNIT_BYTES
 from dynamo.rpc.messages.replicas import ReplicaPut, ReplicaPuts
 from dynamo.rpc.messages.sync import ReadStates
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.simulation.support.copies import unsettled
 from tests.simulation.support.scenario import in_world
 from tests.simulation.test_streams import KEYS, V, asked, filled, grown, held_by, hold  # noqa: F401

@@ -10,8 +10,9 @@ from chaos.simulation.world import Options, World, until
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError, QuorumError
-from dynamo.storage.engine import DeleteRow, PutRow, Table
+from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.records import storage_key_of
+from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import (
     held,

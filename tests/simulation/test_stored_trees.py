@@ -9,8 +9,9 @@ import pytest
 from chaos.simulation.world import Options, until
 from dynamo.core.ids import Key
 from dynamo.core.quorum import WriteQuorum
-from dynamo.storage.engine import TREES_PREFIX, Table
+from dynamo.storage.engine import TREES_PREFIX
 from dynamo.storage.records import after_prefix
+from dynamo.storage.tables import Table
 from tests.planted import tree_bugs
 from tests.simulation.support.asking import put
 from tests.simulation.support.copies import unsettled, wrong_trees

@@ -15,8 +15,8 @@ from dynamo.node.part import IncomingCall as Sender
 from dynamo.node.peers.inbound import Inbound
 from dynamo.node.sync import orphans, range_streamer
 from dynamo.rpc.messages.sync import ReadDigests, ReadRange, ReadRoot, ReadStates
-from dynamo.storage.engine import Table
 from dynamo.storage.records import partition_prefix
+from dynamo.storage.tables import Table
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, misplaced, unsettled, wrong_trees
 from tests.simulation.support.scenario import in_world

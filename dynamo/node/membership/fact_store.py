@@ -8,7 +8,8 @@ from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactRegistry, decode
 from dynamo.errors import CodecError, DynamoError, Overloaded, StorageError
 from dynamo.node.calls import committed
 from dynamo.node.part import Job, Part
-from dynamo.storage.engine import KEY_BYTES_MAX, Engine, OnCommit, PutRow, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, Engine, OnCommit, PutRow
+from dynamo.storage.tables import Table
 
 log = logging.getLogger(__name__)
 

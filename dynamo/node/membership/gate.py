@@ -35,8 +35,9 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.lineage_tracker import LineageTracker
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
-from dynamo.storage.engine import Engine, Table
+from dynamo.storage.engine import Engine
 from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.tables import Table
 
 log = logging.getLogger(__name__)
 

@@ -23,7 +23,8 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, IncomingCall, Job, Part
 from dynamo.rpc.messages.membership import CompareDelay, Delay
-from dynamo.storage.engine import DeleteRow, Engine, Table
+from dynamo.storage.engine import DeleteRow, Engine
+from dynamo.storage.tables import Table
 
 log = logging.getLogger(__name__)
 

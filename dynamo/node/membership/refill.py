@@ -19,7 +19,8 @@ from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.core.quorum import N_MAX
 from dynamo.errors import Overloaded, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.storage.engine import Engine, PutRow, Table
+from dynamo.storage.engine import Engine, PutRow
+from dynamo.storage.tables import Table
 
 log = logging.getLogger(__name__)
 

@@ -27,7 +27,8 @@ from dynamo.node.membership.refill import Refill
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.placement import AskVote, VoteGiven
-from dynamo.storage.engine import Engine, OnCommit, PutRow, Table
+from dynamo.storage.engine import Engine, OnCommit, PutRow
+from dynamo.storage.tables import Table
 
 _KEY: Final = b"votes"
 """The row in `META` with the disk's id, the `born_ms` of the cluster, and the promises."""

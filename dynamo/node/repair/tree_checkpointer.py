@@ -27,9 +27,10 @@ from dynamo.node.calls import committed
 from dynamo.node.part import Job, Part
 from dynamo.node.tasks import woken
 from dynamo.storage import tree_journal
-from dynamo.storage.engine import Batch, DeleteRow, Engine, Operation, RemovalBatch, Table
+from dynamo.storage.engine import Batch, DeleteRow, Engine, Operation, RemovalBatch
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import next_storage_key
+from dynamo.storage.tables import Table
 from dynamo.storage.tree_journal import row_key
 from dynamo.storage.tree_snapshots import (
     HEADER_KEY,

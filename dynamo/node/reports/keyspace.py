@@ -20,8 +20,8 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
-from dynamo.storage.engine import Table
 from dynamo.storage.records import after_prefix, partition_prefix
+from dynamo.storage.tables import Table
 
 KEYS_MAX = 2048
 """The most keys sampled, deleted and expired ones included, split among non-empty databases."""

@@ -23,8 +23,8 @@ from dynamo.node.reports.recorder import Recorder
 from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired import ExpiredKeyCollector
-from dynamo.storage.engine import Table
 from dynamo.storage.records import after_prefix, partition_prefix
+from dynamo.storage.tables import Table
 
 
 class OwnReports:

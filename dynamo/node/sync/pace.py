@@ -7,8 +7,9 @@ from contextlib import suppress
 from typing import Final
 
 from dynamo.errors import Corrupted, Overloaded
-from dynamo.storage.engine import Engine, PutRow, Table
+from dynamo.storage.engine import Engine, PutRow
 from dynamo.storage.records import seal, unseal
+from dynamo.storage.tables import Table
 
 BYTES_MIN: Final = 16 * 2**20
 """A smaller move is not measured, because votes and round trips take most of its time."""

@@ -26,8 +26,8 @@ from dynamo.rpc.messages.tombstones import (
     TombstoneStands,
 )
 from dynamo.rpc.server import Respond
-from dynamo.storage.engine import Table
 from dynamo.storage.records import PARTITION_BYTES
+from dynamo.storage.tables import Table
 
 KEYS_MAX = 200
 """The most keys per request. Checking one takes the event loop about 10 us, collecting it 20 us."""

@@ -104,7 +104,7 @@ from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
 from dynamo.node.tombstones.questions import SETTLING, CollectableKey, TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds, Round
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from dynamo.storage.tombstones import DuePage, KeyList
 
 log = logging.getLogger(__name__)

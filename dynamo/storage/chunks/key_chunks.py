@@ -29,9 +29,10 @@ from dynamo.errors import ChunksMissing, DynamoError, StorageError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.rows import chunk_in, row_of, row_prefix
 from dynamo.storage.chunks.walks import TrieSet, TrieWalk
-from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, RemovalBatch, Table
+from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, RemovalBatch
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.steps import PageMiss
+from dynamo.storage.tables import Table
 
 SLICE_CHUNKS: Final = 128
 """How many chunks are stored or freed in one turn of the event loop. That takes about 4 ms."""

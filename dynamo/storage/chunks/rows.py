@@ -10,7 +10,8 @@ the head of one key decides whether a row is needed. A chunk's id is its checksu
 from typing import Final
 
 from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, ChunkId, id_of
-from dynamo.storage.engine import KEY_BYTES_MAX, PutRow, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, PutRow
+from dynamo.storage.tables import Table
 
 _STORAGE_KEY_BYTES_MAX: Final = KEY_BYTES_MAX - 2 * CHUNK_ID_BYTES
 

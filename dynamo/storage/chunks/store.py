@@ -12,9 +12,10 @@ from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkTable, KeyChunks, Roots
 from dynamo.storage.chunks.rows import row_prefix
 from dynamo.storage.companions import UNREAD, ObjectChange, OnQueued
-from dynamo.storage.engine import Engine, KeyRange, Operation, RemovalBatch, Table
+from dynamo.storage.engine import Engine, Operation, RemovalBatch
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, unseal
+from dynamo.storage.tables import KeyRange, Table
 
 SWEEPS_MAX: Final = 10_000
 """The most ranges that wait for a sweep. Further ranges are widened to whole partitions."""

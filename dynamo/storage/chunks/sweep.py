@@ -16,7 +16,8 @@ from dynamo.storage.chunks.key_chunks import ChunkBatch, KeyChunks
 from dynamo.storage.chunks.rows import chunk_in, storage_key_in
 from dynamo.storage.chunks.store import ChunkStore
 from dynamo.storage.chunks.walks import TrieSet
-from dynamo.storage.engine import DeleteRow, Table
+from dynamo.storage.engine import DeleteRow
+from dynamo.storage.tables import Table
 
 
 class MissingChunk(NamedTuple):

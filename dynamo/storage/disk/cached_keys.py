@@ -8,7 +8,7 @@ from itertools import filterfalse
 
 from dynamo.storage.disk.lmdb_pages import PageLoader
 from dynamo.storage.disk.log.overlay import MemtableOverlay
-from dynamo.storage.engine import Table, TableKeys
+from dynamo.storage.tables import Table, TableKeys
 
 
 class CachedKeys:

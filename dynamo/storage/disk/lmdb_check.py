@@ -29,7 +29,7 @@ import lmdb
 from lmdb.verify import VerifyError, verify
 
 from dynamo.errors import StartupError
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 
 log = logging.getLogger(__name__)
 

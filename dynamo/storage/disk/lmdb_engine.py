@@ -28,8 +28,9 @@ from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.disk.readers import ReaderThreads
-from dynamo.storage.engine import Batch, CommitCounts, KeyRange, OnCommit, Size, Table, TableKeys
+from dynamo.storage.engine import Batch, CommitCounts, OnCommit, Size
 from dynamo.storage.steps import StepRunner
+from dynamo.storage.tables import KeyRange, Table, TableKeys
 
 Durability = Literal["fsync", "os"]
 """When a batch counts as durable: once it is on the disk, or once the operating system has it.

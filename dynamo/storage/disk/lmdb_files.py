@@ -13,7 +13,7 @@ import lmdb
 
 from dynamo.storage.disk.files import sync_directory
 from dynamo.storage.disk.lmdb_check import DATA_FILE
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 
 POSITION_TABLE: Final = b"log"
 """The table of the checkpoint position, which the engine's users do not see."""

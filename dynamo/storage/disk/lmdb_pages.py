@@ -24,7 +24,7 @@ import lmdb
 
 from dynamo.storage.disk.lmdb_read_ahead import PAGE_NUMBER, address_of, read_side_by_side
 from dynamo.storage.disk.lmdb_tree import LAYOUT_ERRORS, Extent, TreeWalker
-from dynamo.storage.engine import KeyRange, Table, TableKeys
+from dynamo.storage.tables import KeyRange, Table, TableKeys
 
 _ERRORS: Final = (lmdb.Error, OSError, *LAYOUT_ERRORS)
 

@@ -28,9 +28,9 @@ from dynamo.storage.disk.lmdb_files import (
 from dynamo.storage.disk.lmdb_pages import PageLoader
 from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead, read_all_ahead
 from dynamo.storage.disk.lmdb_space import LmdbSpace, map_bytes, pages_bytes
-from dynamo.storage.engine import KeyRange, Table, TableKeys
 from dynamo.storage.free_space import is_near, wanted_of
 from dynamo.storage.records import seal, unseal
+from dynamo.storage.tables import KeyRange, Table, TableKeys
 
 Changes = Mapping[Table, Collection[tuple[bytes, bytes | None]]]
 """Keys, each once, with their new values; None deletes."""

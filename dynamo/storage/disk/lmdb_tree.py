@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from dynamo.storage.disk.lmdb_read_ahead import HAS_OWN_PAGES, NODE, PAGE_HEADER_BYTES, PAGE_NUMBER
-from dynamo.storage.engine import KeyRange
+from dynamo.storage.tables import KeyRange
 
 LAYOUT_ERRORS: Final = (struct.error, IndexError, TypeError, ValueError)
 

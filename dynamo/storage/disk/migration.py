@@ -18,9 +18,9 @@ from dynamo.errors import Corrupted
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
 from dynamo.storage.disk.lmdb_files import reserve_lock
 from dynamo.storage.disk.lmdb_space import map_bytes
-from dynamo.storage.engine import Table
 from dynamo.storage.hints.hint_format import hint_storage_key, prefix_of, unseal_row
 from dynamo.storage.records import seal, storage_key_of, unseal
+from dynamo.storage.tables import Table
 
 OLD_TABLE: Final = b"hints"
 

@@ -18,8 +18,9 @@ import msgspec
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
-from dynamo.storage.engine import DeleteRow, Operation, PutRow, Table
+from dynamo.storage.engine import DeleteRow, Operation, PutRow
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, storage_key_of, unseal
+from dynamo.storage.tables import Table
 
 LEDGER_STORAGE_KEY: Final = b"hints"
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
-from dynamo.storage.engine import Engine, Table
+from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hint_format import (
     HintRow,
     hint_prefix,
@@ -19,6 +19,7 @@ from dynamo.storage.hints.hint_format import (
 from dynamo.storage.hints.hint_totals import HintBacklog, HintChange, HintTotals, TargetTotals
 from dynamo.storage.pages import Page, read_page
 from dynamo.storage.records import CUT_BYTES, after_prefix
+from dynamo.storage.tables import Table
 
 _OPENING_ROWS = 1000
 _ROWS_AT_ONCE = 8

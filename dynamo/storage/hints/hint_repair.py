@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
-from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow, Table
+from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow
 from dynamo.storage.hints.hint_format import (
     HintRow,
     prefix_of,
@@ -22,6 +22,7 @@ from dynamo.storage.hints.hint_format import (
 )
 from dynamo.storage.pages import PAGE_BYTES_MAX, rows_behind
 from dynamo.storage.records import after_prefix
+from dynamo.storage.tables import Table
 
 _ROWS_AT_ONCE = 256
 

@@ -23,7 +23,7 @@ from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError, if_unused
 from dynamo.storage.commits import fits_in_queue
-from dynamo.storage.engine import Engine, Operation, PutRow, Table
+from dynamo.storage.engine import Engine, Operation, PutRow
 from dynamo.storage.hints.hint_format import (
     LEDGER_STORAGE_KEY,
     HintCounts,
@@ -38,6 +38,7 @@ from dynamo.storage.hints.hint_quota import HintQuota
 from dynamo.storage.hints.hint_reader import HintReader
 from dynamo.storage.hints.hint_repair import repair
 from dynamo.storage.hints.hint_totals import HintChange, HintTotals
+from dynamo.storage.tables import Table
 
 BATCH_BYTES_MAX: Final = 4 * 2**20
 """The most bytes that one batch reads and writes for merges.

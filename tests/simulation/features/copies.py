@@ -11,8 +11,8 @@ from itertools import count, islice
 
 from chaos.simulation.world import until
 from dynamo.core.ids import Key, encode_key
-from dynamo.storage.engine import Table
 from dynamo.storage.ranges import DROP_KEYS_MAX
+from dynamo.storage.tables import Table
 from tests.simulation.features.clients import FeatureClients
 from tests.simulation.support.calm import PAUSE_S, TRIES_MAX
 from tests.simulation.support.copies import held, unsettled

@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 
 from dynamo.api.databases import DATABASES
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.simulation.features.clients import FeatureClients
 from tests.simulation.keys.events import KeyEvents
 from tests.simulation.keys.plans import LARGE, draw_keys

@@ -11,7 +11,7 @@ from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import Options, World, with_slow_heartbeats
 from dynamo.core.dumps.contents import PageGiven, Selection
 from dynamo.errors import DynamoError
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.simulation.ordering.operations import POPS, Dumped
 from tests.simulation.support.chunks import ALL
 from tests.simulation.support.copies import unswept

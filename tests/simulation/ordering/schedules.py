@@ -43,7 +43,7 @@ from dynamo.rpc.messages.replicas import (
 )
 from dynamo.rpc.messages.sync import ReadStates
 from dynamo.rpc.peers import Peers
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
 from tests.simulation.ordering.keys import (
     LINEARIZABLE_READS,

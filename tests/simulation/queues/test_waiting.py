@@ -12,7 +12,7 @@ from dynamo.errors import PeerLost
 from dynamo.node.extensions.waiting.wait_queues import LEASE_S, WaitQueues
 from dynamo.rpc.messages.replicas import ForwardUpdate
 from dynamo.rpc.peers import Peers
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
 from tests.simulation.support.copies import primaries, stored_key
 from tests.simulation.support.redis_clients import redis

@@ -14,8 +14,8 @@ from dynamo.errors import Corrupted
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX
 from dynamo.storage.chunks import cache, key_chunks
 from dynamo.storage.chunks.rows import chunk_in, row_prefix
-from dynamo.storage.engine import Table
 from dynamo.storage.records import PARTITION_BYTES, unseal
+from dynamo.storage.tables import Table
 from tests.simulation.support.checks import Violation
 
 ALL = b"", None, 10**9

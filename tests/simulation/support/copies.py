@@ -8,8 +8,8 @@ from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.merkle import digest_of
 from dynamo.node.node import Node
-from dynamo.storage.engine import Table
 from dynamo.storage.records import PARTITION_BYTES
+from dynamo.storage.tables import Table
 
 Held = tuple[bytes | None, dict[NodeId, bytes]]
 """A node's own copy of a key, and the hints it keeps for others; encoded states."""

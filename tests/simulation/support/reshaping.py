@@ -23,7 +23,7 @@ from chaos.simulation.world import until
 from dynamo.core.ids import Bucket
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import DynamoError
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.simulation.support.asking import BUCKET
 
 CHANGES = ("join", "leave", "weight", "zone", "abort", "rivals")

@@ -16,9 +16,9 @@ from dynamo.errors import Corrupted
 from dynamo.node.repair import tree_checkpointer
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
 from dynamo.storage import trees as trees_module
-from dynamo.storage.engine import Table
 from dynamo.storage.memory_engine import MemoryEngine
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, unseal
+from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
 from tests.planted.replacing import replaced
 from tests.simulation.support.checks import Violation

@@ -16,7 +16,8 @@ from dynamo.storage.disk.backup_file import BACKUP_FILE, read_backup
 from dynamo.storage.disk.directory import DataDirectory
 from dynamo.storage.disk.lineage import LineageFile
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
+from dynamo.storage.tables import Table
 from tests.unit.storage.engines import committed
 
 

@@ -13,7 +13,8 @@ from dynamo.storage.disk import lmdb_compact
 from dynamo.storage.disk.directory import DataDirectory, lock_directory
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.engine import DeleteRow, PutRow, Table
+from dynamo.storage.engine import DeleteRow, PutRow
+from dynamo.storage.tables import Table
 from tests.unit.storage.engines import NO_LOG, committed
 
 OBJECTS = Table.OBJECTS

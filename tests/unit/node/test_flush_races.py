@@ -15,7 +15,7 @@ from dynamo.node.part import IncomingCall
 from dynamo.node.requests.flush_retry import retry_flushed
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 from tests.unit.http.nodes import running
 
 BUCKET = Bucket(b"default", b"b")

@@ -7,10 +7,11 @@ from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import Actor, Key, encode_key
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
+from dynamo.storage.tables import Table
 
 A, B = Actor(b"actor--a"), Actor(b"actor--b")
 

@@ -17,9 +17,9 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ChunksMissing, CodecError, NoRoom
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.sweep import sweep_rows
-from dynamo.storage.engine import Table
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
+from dynamo.storage.tables import Table
 from tests.planted import chunk_storage_bugs as bugs
 from tests.search import sized
 from tests.simulation.support.chunks import ALL, missing_and_left_over

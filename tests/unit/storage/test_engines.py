@@ -14,8 +14,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 from dynamo.errors import CommitFailed, Overloaded
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, KeyRange, PutRow, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, PutRow
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.tables import KeyRange, Table
 from tests.unit.storage.engines import NO_LOG, SHORT_LOG, LmdbMedium, MemoryMedium, committed
 
 T = TypeVar("T")

@@ -15,11 +15,12 @@ from dynamo.storage import large_objects
 from dynamo.storage.disk import lmdb_read_ahead
 from dynamo.storage.disk.lmdb_read_ahead import extent_of
 from dynamo.storage.disk.lmdb_store import LmdbStore
-from dynamo.storage.engine import KeyRange, PutRow, Table
+from dynamo.storage.engine import PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import seal, storage_key_of, unseal_in_steps
+from dynamo.storage.tables import KeyRange, Table
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.storage.samples import A, B, Opened, Told, key, objects_read_on_loop, state
 

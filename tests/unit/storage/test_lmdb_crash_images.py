@@ -24,7 +24,8 @@ import pytest
 
 from dynamo.errors import CommitFailed
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.engine import DeleteRow, Operation, PutRow, Table
+from dynamo.storage.engine import DeleteRow, Operation, PutRow
+from dynamo.storage.tables import Table
 from tests.unit.storage.engines import NO_LOG, FailingOnce, committed
 
 Pairs = dict[Table, dict[bytes, bytes]]

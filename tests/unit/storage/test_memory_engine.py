@@ -6,9 +6,10 @@ import random
 import pytest
 
 from dynamo.errors import CommitFailed, Corrupted, NoRoom
-from dynamo.storage.engine import DeleteRow, PutRow, Table
+from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.records import seal, unseal
+from dynamo.storage.tables import Table
 from tests.unit.storage.engines import committed
 
 OBJECTS = Table.OBJECTS

@@ -5,9 +5,9 @@ import random
 import pytest
 
 from dynamo.core.ids import prefixes_of
-from dynamo.storage.engine import Table
 from dynamo.storage.ranges import DROP_KEYS_MAX, drop_page, range_of
 from dynamo.storage.records import partition_prefix
+from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, Told, key, state
 from tests.unit.storage.test_trees import PARTITION, Opened
 

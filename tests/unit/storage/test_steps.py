@@ -7,8 +7,9 @@ import pytest
 from chaos.simulation.loop import simulate
 from dynamo.errors import BadRequest
 from dynamo.storage import steps
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
 from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.tables import Table
 
 OBJECTS = Table.OBJECTS
 KEYS = [b"%02d" % number for number in range(50)]

@@ -13,9 +13,10 @@ from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import EMPTY
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
+from dynamo.storage.tables import Table
 from dynamo.storage.tombstones import Tombstone, TombstoneStore
 from tests.unit.storage.samples import TOMBSTONE, A, B, Told, blind, deleted, key, state, write_one
 

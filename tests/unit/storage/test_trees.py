@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from dynamo.core.codec import clock_of
 from dynamo.core.merkle import digest_of, position_of
 from dynamo.errors import Overloaded
-from dynamo.storage.engine import Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
+from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
 from tests.search import sized
 from tests.unit.storage.samples import A, B, Told, blind, key, state, write_one

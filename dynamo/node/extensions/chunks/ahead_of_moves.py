@@ -30,9 +30,9 @@ from dynamo.node.sync.copy_budget import PARTITIONS_AT_ONCE
 from dynamo.rpc.messages.chunks import Pace
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.rows import row_prefix, storage_key_in
-from dynamo.storage.engine import KeyRange, Table
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_key, partition_prefix
+from dynamo.storage.tables import KeyRange, Table
 
 log = logging.getLogger(__name__)
 

@@ -27,8 +27,8 @@ from dynamo.rpc.messages.chunks import ChunksHeld, ReadChunks
 from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet
 from dynamo.storage.chunks.key_chunks import ChunkBatch, KeyChunks, Pin
 from dynamo.storage.chunks.sweep import MissingChunk, missing_roots, sweep_rows
-from dynamo.storage.engine import KeyRange, Table
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_key
+from dynamo.storage.tables import KeyRange, Table
 
 log = logging.getLogger(__name__)
 

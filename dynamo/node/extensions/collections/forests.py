@@ -27,8 +27,8 @@ from dynamo.node.part import Part
 from dynamo.node.tasks import Tasks, woken
 from dynamo.storage.chunks.key_chunks import RECEIVED_MAX, SLICE_CHUNKS, KeyChunks
 from dynamo.storage.chunks.walks import TrieSet, TrieWalk
-from dynamo.storage.engine import KeyRange, Table
 from dynamo.storage.records import after_prefix
+from dynamo.storage.tables import KeyRange, Table
 
 _RETRY_S: Final = 0.005
 _FETCHED_S: Final = 0.2

@@ -24,9 +24,10 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.storage.chunks.rows import storage_key_in
-from dynamo.storage.engine import OnCommit, Table
+from dynamo.storage.engine import OnCommit
 from dynamo.storage.ranges import DroppedPage, Range, drop_page
 from dynamo.storage.records import after_prefix, partition_prefix
+from dynamo.storage.tables import Table
 
 log = logging.getLogger(__name__)
 

@@ -42,7 +42,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.replicas import ReplicaPut
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 
 _T = TypeVar("_T")
 

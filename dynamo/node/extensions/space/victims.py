@@ -25,8 +25,8 @@ from dynamo.node.extensions.space.replica_survey import eviction_of, rule_out_ex
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
-from dynamo.storage.engine import Table
 from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
+from dynamo.storage.tables import Table
 
 SMALL_BYTES: Final = 192
 """A state up to this size is hardly larger than its tombstone."""

@@ -18,7 +18,7 @@ from typing import Final
 from dynamo.errors import NoRoom
 from dynamo.storage.disk.lmdb_store import CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log.memtable import Memtable, Row, merge_rows
-from dynamo.storage.engine import KeyRange, Table
+from dynamo.storage.tables import KeyRange, Table
 
 _STEP_KEYS_MAX: Final = 256
 _STEP_BYTES_MAX: Final = 2**19

@@ -9,7 +9,8 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from dynamo.storage.engine import Batch, Table
+from dynamo.storage.engine import Batch
+from dynamo.storage.tables import Table
 
 Row = tuple[bytes, bytes | None]
 """A key and its value; None if it was deleted."""

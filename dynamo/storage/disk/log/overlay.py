@@ -13,8 +13,9 @@ from typing import TypeVar
 from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.memtable import Memtable, Row, merge_rows
-from dynamo.storage.engine import Batch, KeyRange, PutRow, Table
+from dynamo.storage.engine import Batch, PutRow
 from dynamo.storage.steps import StepRunner
+from dynamo.storage.tables import KeyRange, Table
 
 _T = TypeVar("_T")
 

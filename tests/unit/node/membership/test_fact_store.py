@@ -8,8 +8,9 @@ from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactRegistry, decode
 from dynamo.errors import CommitFailed
 from dynamo.node.membership import fact_store as fact_memory
 from dynamo.node.membership.fact_store import FactStore
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.tables import Table
 
 OLD, NEW = Fact(b"mn1", b"1", b"old"), Fact(b"mn1", b"2", b"new")
 

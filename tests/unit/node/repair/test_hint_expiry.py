@@ -17,12 +17,12 @@ from dynamo.node.repair.hint_expiry import HINTS_AT_ONCE, PAUSE_FACTOR, HintAge,
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaGet, ReplicaPut
-from dynamo.storage.engine import Table
 from dynamo.storage.hints.hint_format import HintCounts
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
+from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.contexts import node_context, replica_with, stores_with

@@ -18,11 +18,12 @@ from dynamo.core.merkle import HashTree, digest_of, leaves_of, position_of
 from dynamo.node.pacing import Pacer
 from dynamo.node.repair import scrubber
 from dynamo.node.repair.scrubber import Scrubber
-from dynamo.storage.engine import DeleteRow, PutRow, Table
+from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import storage_key_of
+from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
 from tests.search import sized
 from tests.unit.storage.samples import A, Told, blind, key, objects_read_on_loop, state, write_one

@@ -13,10 +13,11 @@ from dynamo.node.pacing import Pacer
 from dynamo.node.repair.scrubber import Scrubber
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
 from dynamo.storage import bucket_ns, tree_journal, tree_snapshots
-from dynamo.storage.engine import TREES_PREFIX, Table
+from dynamo.storage.engine import TREES_PREFIX
 from dynamo.storage.memory_engine import Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import after_prefix
+from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
 from tests.planted.tree_bugs import replay_ignores_gaps
 from tests.search import sized

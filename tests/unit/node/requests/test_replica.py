@@ -16,11 +16,11 @@ from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.rpc.messages.replicas import ReplicaGet, ReplicaPut
-from dynamo.storage.engine import Table
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import storage_key_of
+from dynamo.storage.tables import Table
 from tests.unit.node.contexts import replica_with
 from tests.unit.storage.samples import A, key, state
 

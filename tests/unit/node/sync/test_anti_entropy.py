@@ -39,11 +39,12 @@ from dynamo.rpc.messages.sync import (
 )
 from dynamo.rpc.server import Respond
 from dynamo.storage.companions import ObjectChange
-from dynamo.storage.engine import Operation, PutRow, Table
+from dynamo.storage.engine import Operation, PutRow
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import seal, storage_key_of
+from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.asking import ask

@@ -2,8 +2,9 @@
 
 from dynamo.node.calls import committed
 from dynamo.node.sync.pace import BYTES_MIN, MoveMeter
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
 from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.tables import Table
 
 
 async def test_the_pace_of_a_large_move_outlasts_a_small_move_and_a_restart():

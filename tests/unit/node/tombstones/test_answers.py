@@ -19,8 +19,8 @@ from dynamo.rpc.messages.tombstones import (
     TombstonesKept,
     TombstoneStands,
 )
-from dynamo.storage.engine import Table
 from dynamo.storage.memory_engine import Fault
+from dynamo.storage.tables import Table
 from tests.unit.node.asking import ask
 from tests.unit.node.tombstone_cluster import (
     DELETED,

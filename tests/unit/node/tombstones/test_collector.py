@@ -20,7 +20,8 @@ from dynamo.rpc.messages.tombstones import (
     TombstonePartitions,
     TombstoneStands,
 )
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
+from dynamo.storage.tables import Table
 from tests.unit.node.tombstone_cluster import (
     DELETED,
     LIVE,

@@ -15,8 +15,8 @@ from dynamo.errors import StartupError
 from dynamo.storage.disk.directory import FORMAT_VERSION, DataDirectory
 from dynamo.storage.disk.lineage import LineageFile, detached_lineage
 from dynamo.storage.disk.migration import OLD_TABLE
-from dynamo.storage.engine import Table
 from dynamo.storage.records import seal
+from dynamo.storage.tables import Table
 
 A = NodeId("a")
 

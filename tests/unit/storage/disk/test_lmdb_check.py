@@ -14,14 +14,16 @@ from lmdb.verify import verify
 from dynamo.errors import StartupError
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_intact
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.engine import DeleteRow, PutRow, Table
+from dynamo.storage.engine import DeleteRow, PutRow
+from dynamo.storage.tables import Table
 from tests.unit.storage.engines import NO_LOG, committed
 
 META_BYTES = 2 * 4096
 
 WRITER = """
 import asyncio, os, pathlib, signal, sys
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
+from dynamo.storage.tables import Table
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 
 async def write():

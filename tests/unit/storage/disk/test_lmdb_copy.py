@@ -11,7 +11,8 @@ from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
+from dynamo.storage.tables import Table
 from tests.unit.storage.engines import NO_LOG, committed
 
 KEYS = 50
@@ -20,7 +21,8 @@ KEYS = 50
 # values are large, so that pages are reused all the time.
 WRITER = f"""
 import asyncio, pathlib, sys
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
+from dynamo.storage.tables import Table
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
 

@@ -14,7 +14,8 @@ import pytest
 from dynamo.errors import CommitFailed, ConfigError, StartupError, StorageError
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.engine import DeleteRow, PutRow, RemovalBatch, Table
+from dynamo.storage.engine import DeleteRow, PutRow, RemovalBatch
+from dynamo.storage.tables import Table
 from tests.unit.storage.engines import NO_LOG, committed, files_of_at_most, writes_cut_short
 
 OBJECTS = Table.OBJECTS
@@ -171,7 +172,8 @@ async def test_reads_do_not_keep_old_pages(tmp_path):
 
 WRITER = """
 import asyncio, pathlib, sys
-from dynamo.storage.engine import PutRow, Table
+from dynamo.storage.engine import PutRow
+from dynamo.storage.tables import Table
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
 

@@ -16,7 +16,8 @@ from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.checkpoint import Checkpoint
 from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.disk.readers import ReaderThreads
-from dynamo.storage.engine import KeyRange, PutRow, Table
+from dynamo.storage.engine import PutRow
+from dynamo.storage.tables import KeyRange, Table
 
 OBJECTS = Table.OBJECTS
 PAGE_BYTES = mmap.PAGESIZE

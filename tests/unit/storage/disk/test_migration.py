@@ -10,7 +10,6 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.migration import BATCH_BYTES, OLD_TABLE, move_hints
-from dynamo.storage.engine import Table
 from dynamo.storage.hints.hint_format import (
     LEDGER_STORAGE_KEY,
     HintCounts,
@@ -23,6 +22,7 @@ from dynamo.storage.hints.hint_format import (
 )
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.records import storage_key_of
+from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, key, state
 
 PARTITIONS = 16

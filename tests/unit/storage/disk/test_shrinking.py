@@ -1,7 +1,7 @@
 """A store that is nearly full gets back the pages of values that were replaced by small ones."""
 
 from dynamo.storage.disk.lmdb_store import LmdbStore
-from dynamo.storage.engine import Table
+from dynamo.storage.tables import Table
 
 KEYS = [b"%06d" % number for number in range(3000)]
 

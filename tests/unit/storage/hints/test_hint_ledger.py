@@ -17,10 +17,10 @@ from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import HintsFull
-from dynamo.storage.engine import Table
 from dynamo.storage.hints.hint_format import HintCounts, unseal_hint, unseal_ledger, unseal_row
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.tables import Table
 from tests.unit.storage import samples
 
 TARGETS = (NodeId("n1"), NodeId("n2"))

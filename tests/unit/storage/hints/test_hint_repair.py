@@ -9,10 +9,10 @@ import pytest
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import HintsFull
-from dynamo.storage.engine import Table
 from dynamo.storage.hints.hint_format import unseal_hint, unseal_row
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.tables import Table
 from tests.unit.storage.samples import Told, key, state
 
 TARGETS = (NodeId("n1"), NodeId("n12"))

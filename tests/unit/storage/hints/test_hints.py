@@ -17,11 +17,12 @@ from dynamo.errors import (
     Overloaded,
     StorageError,
 )
-from dynamo.storage.engine import DeleteRow, Table
+from dynamo.storage.engine import DeleteRow
 from dynamo.storage.hints.hint_format import HintCounts, hint_storage_key, row_storage_key
 from dynamo.storage.hints.hint_quota import TARGETS_MAX
 from dynamo.storage.hints.hints import BATCH_BYTES_MAX, HintStore
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, Told, key, state, texts, value
 
 N1, N2, N12 = NodeId("n1"), NodeId("n2"), NodeId("n12")

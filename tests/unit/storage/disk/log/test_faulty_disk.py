@@ -21,7 +21,8 @@ from dynamo.errors import NoRoom
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log import log_files
 from dynamo.storage.disk.log.logged_store import LoggedStore, LogLimits
-from dynamo.storage.engine import DeleteRow, PutRow, Table
+from dynamo.storage.engine import DeleteRow, PutRow
+from dynamo.storage.tables import Table
 from tests.search import sized
 
 pytestmark = pytest.mark.linux

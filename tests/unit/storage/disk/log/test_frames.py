@@ -14,7 +14,8 @@ from dynamo.storage.disk.log.frames import (
     frame,
     read_generation,
 )
-from dynamo.storage.engine import DeleteRow, PutRow, Table
+from dynamo.storage.engine import DeleteRow, PutRow
+from dynamo.storage.tables import Table
 
 SALT = b"saltsalt"
 GENERATION = 7

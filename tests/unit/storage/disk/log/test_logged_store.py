@@ -19,7 +19,8 @@ from dynamo.storage.disk.log import checkpoint, log_files
 from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.engine import DeleteRow, PutRow, Table
+from dynamo.storage.engine import DeleteRow, PutRow
+from dynamo.storage.tables import Table
 from tests.cluster.harness import eventually
 from tests.unit.storage.engines import committed, files_of_at_most
 
