@@ -8,9 +8,9 @@ from tests.planted.ordering_bugs import group_is_repeated, pipeline_runs_backwar
 from tests.search import SEARCH
 from tests.simulation.ordering.keys import PLAIN_READS
 from tests.simulation.ordering.messages import MessageFaults
-from tests.simulation.ordering.plans import EVENTS, PASTS, OrderingPlan
+from tests.simulation.ordering.plans import EVENTS, PASTS, OrderingPlan, draw
 from tests.simulation.ordering.trial import follow
-from tests.simulation.swarm import ORDER, Campaign, run
+from tests.simulation.swarm import ORDER, Campaign
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -68,7 +68,8 @@ def test_a_wrong_rule_for_groups_is_caught(bug):
 
 
 def test_a_set_that_a_jump_of_most_clocks_overtakes_is_told_the_cause():
-    result = run(1798451619009, only=ORDER, keep_all=True)
+    seed = 1798451619009
+    result = follow(seed, draw(seed), keep_all=True)
     assert "outcome unknown: the write was held up for seconds, or clocks have" in result.trace
     assert not result.violations
 
