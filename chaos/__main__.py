@@ -48,7 +48,7 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
         raise SystemExit(0)
 
     from chaos.cli import main
-    from dynamo.client.mistakes import StandInWarning
+    from dynamo.client.usage_warnings import StandInWarning
 
     # The lab makes primaries unreachable on purpose.
     warnings.simplefilter("ignore", StandInWarning)

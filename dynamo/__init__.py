@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from dynamo.client.datatypes.keys import Fetched
     from dynamo.client.datatypes.operations import Increment, Members
     from dynamo.client.errors import BulkError, ConditionFailed, Conflict, Denied, RateLimited
-    from dynamo.client.mistakes import StandInWarning, UsageWarning
     from dynamo.client.sessions import Session
     from dynamo.client.sync_client import SyncClient
+    from dynamo.client.usage_warnings import StandInWarning, UsageWarning
     from dynamo.client.values import Context, Found
     from dynamo.core.values import Value
     from dynamo.errors import DynamoError, OutOfSpace, QuorumError
@@ -68,10 +68,10 @@ _DEFINED_IN = {
     "QuorumError": "dynamo.errors",
     "RateLimited": "dynamo.client.errors",
     "Session": "dynamo.client.sessions",
-    "StandInWarning": "dynamo.client.mistakes",
+    "StandInWarning": "dynamo.client.usage_warnings",
     "SyncClient": "dynamo.client.sync_client",
     "TEXT": "dynamo.client.codecs",
-    "UsageWarning": "dynamo.client.mistakes",
+    "UsageWarning": "dynamo.client.usage_warnings",
     "Value": "dynamo.core.values",
 }
 

@@ -276,7 +276,7 @@ def up(
 
     from dynamo.commands.up import run_up
     from dynamo.local.cluster import LocalCluster
-    from dynamo.settings import load_shared
+    from dynamo.settings.toml_files import load_shared
 
     shared = None if config is None else load_shared(config)
     cluster = partial(LocalCluster, fresh=fresh, shared=shared, serves_redis=True, secure=secure)

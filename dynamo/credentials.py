@@ -26,8 +26,8 @@ from urllib.parse import urlsplit
 from dynamo.core.users.passwords import GENERATED_PREFIX
 from dynamo.core.users.registry import LOCAL_ADMIN
 from dynamo.errors import ConfigError, NotReady
-from dynamo.process.private_files import write_whole
-from dynamo.process.text_files import NotText, read_text, text_of
+from dynamo.files.private_files import write_whole
+from dynamo.files.text_files import NotText, read_text, text_of
 
 USER_VARIABLE: Final = "DYNAMO_USER"
 PASSWORD_VARIABLE: Final = "DYNAMO_PASSWORD"

@@ -18,12 +18,11 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmana
 from dataclasses import replace
 from pathlib import Path
 
-from dynamo import variables
 from dynamo.api.api import Api
-from dynamo.config import NodeConfig
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
+from dynamo.files.private_files import is_exposed
 from dynamo.http.server.server import HttpServer
 from dynamo.local.processes import REMOVED_STATUS, MachineProcess, configs_of, require_all_run
 from dynamo.net.open_files import FILES_WANTED, ClientFileBudget, client_budget, raise_limit
@@ -31,9 +30,8 @@ from dynamo.net.ports import require_free_ports, rpc_port
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import Planner
 from dynamo.node.reports.machine import process_metrics
-from dynamo.process import advice, limits
+from dynamo.process import limits
 from dynamo.process.logs import log_to_stderr
-from dynamo.process.private_files import is_exposed
 from dynamo.process.signals import STOP_SIGNALS, handle_signals, signal_when_parent_dies
 from dynamo.process.standard_streams import (
     call_at_end_of_input,
@@ -45,7 +43,9 @@ from dynamo.resp.server import RespServer
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.regions.wire import RegionWire, region_wire
 from dynamo.rpc.wire import TcpWire
-from dynamo.settings import Settings, load
+from dynamo.settings import advice, variables
+from dynamo.settings.schema import NodeConfig
+from dynamo.settings.toml_files import Settings, load
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.backup_file import read_backup
 from dynamo.storage.disk.directory import DataDirectory

@@ -35,7 +35,7 @@ from dynamo.credentials import NO_LOGIN
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local.cluster_directory import NODES_DEFAULT
 from dynamo.local.node_process import NodeProcess, ProcessState
-from dynamo.local.settling import ask_removed
+from dynamo.local.readiness import ask_removed
 
 _LOCK_WAIT_S_MAX: Final = 60.0
 _HISTORY_MAX: Final = 50

@@ -22,7 +22,7 @@ from chaos.errors import ClusterError
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.core.cluster.routing_table import decode_table
-from dynamo.core.reports.holdings import Hints
+from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.members import RingTable
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from chaos.errors import SettingError
-from dynamo.local_clusters import running_clusters
+from dynamo.local.discovery import running_clusters
 
 _FILE: Final = "demo.url"
 

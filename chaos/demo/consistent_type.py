@@ -3,7 +3,7 @@
 from typing import Final, cast
 
 from dynamo.client.reports import parse_report
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
 from dynamo.core.reports.bucket_types import TypeList
 from dynamo.errors import DynamoError
 from dynamo.local.node_process import NodeProcess

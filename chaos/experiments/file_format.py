@@ -12,7 +12,7 @@ from chaos.checkers.recordings.modes import STRICT, Conflicts, ConsistencyMode, 
 from chaos.errors import SettingError
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope
-from dynamo.core.typos import suspected_name
+from dynamo.core.support.typos import suspected_name
 
 TEMPLATE: Final = """\
 # An experiment for `dynamo chaos run`. The nodes are n1, n2, ...

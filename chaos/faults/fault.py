@@ -17,7 +17,7 @@ from chaos.faults import links
 from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, FaultScope
 from chaos.faults.links import CutKind, Direction, Link, Stream, Toxic, TrafficKind
 from dynamo.core.reports.wording import list_nodes, subject_and_verb
-from dynamo.core.typos import suspected_name
+from dynamo.core.support.typos import suspected_name
 
 Group = tuple[str, ...]
 

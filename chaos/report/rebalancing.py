@@ -15,7 +15,7 @@ from chaos.report.style import Chart, LegendLine
 from chaos.report.tables import TextTable, format_table
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.dealing import MemberLoad, assign_partitions
+from dynamo.core.rebalancing.assignment import MemberLoad, assign_partitions
 
 PARTITIONS: Final = 256
 REPLICAS: Final = 3

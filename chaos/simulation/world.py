@@ -28,8 +28,7 @@ from chaos.simulation.network import Network
 from chaos.simulation.process import Process, ProcessDied
 from chaos.simulation.trace import Trace
 from dynamo.api.api import Api
-from dynamo.config import ClusterConfig, NodeConfig, Seed
-from dynamo.core.backups import Backup
+from dynamo.core.cluster.backups import Backup
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.placement import SeatState
@@ -40,6 +39,7 @@ from dynamo.node.placement.planner import Planner
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
+from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
 from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.level_lock import MemoryLevelLock
 from dynamo.storage.memory_engine import Disk, MemoryEngine

@@ -18,19 +18,19 @@ from dynamo.api.contexts import Contexts
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
+from dynamo.core.objects.views import ObjectView
 from dynamo.core.reports.divergence import Comparison, comparison_of
 from dynamo.core.reports.gossip import Gossip
-from dynamo.core.reports.holdings import Held, Hints, held_of
 from dynamo.core.reports.key_clocks import KeyClocks, siblings_and_clock_of
 from dynamo.core.reports.key_copies import KeyCopies
+from dynamo.core.reports.local_copies import Held, Hints, held_of
 from dynamo.core.reports.members import Holder, Member, MemberList, Place, RingTable, ring_table_of
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.verdict import Health
-from dynamo.core.views import ObjectView
 from dynamo.errors import DynamoError
 from dynamo.node.node import Node
 from dynamo.node.reports.machine import resident_bytes
-from dynamo.node.reports.shared import SingleFlight
+from dynamo.node.reports.single_flight import SingleFlight
 from dynamo.tls.certificates import Certificates
 
 FRESH_S: Final = {

@@ -13,13 +13,13 @@ from dynamo.api.buckets import Buckets
 from dynamo.api.keys import KeyRequest, Keys, Work
 from dynamo.api.objects import DeleteResult, Objects, PutResult
 from dynamo.core.buckets.properties import Properties, RequestOptions
-from dynamo.core.bulk import BYTES_MAX
+from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER
+from dynamo.core.expiry.ttl import lifetime_errors
 from dynamo.core.ids import Bucket, Key, encode_bucket
-from dynamo.core.lifetimes import lifetime_errors
-from dynamo.core.siblings import Context
+from dynamo.core.objects.views import ObjectView
 from dynamo.core.values import Value
-from dynamo.core.views import ObjectView
+from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest, DynamoError, ObjectTooLarge
 from dynamo.node.requests.batcher import BATCH_KEYS_MAX
 

@@ -4,12 +4,12 @@ from msgspec.structs import replace
 
 from dynamo.api.contexts import context_for_key
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.codec import is_tombstone
-from dynamo.core.conditions import ALWAYS, Condition, consistent_condition
 from dynamo.core.datatypes.operations import ReplaceObject
+from dynamo.core.encoding.codec import is_tombstone
 from dynamo.core.ids import Key
-from dynamo.core.quorum import ReadQuorum
-from dynamo.core.siblings import Context
+from dynamo.core.quorums.quorum import ReadQuorum
+from dynamo.core.versioning.conditions import ALWAYS, Condition, consistent_condition
+from dynamo.core.versioning.siblings import Context
 from dynamo.errors import ConditionFailed
 
 

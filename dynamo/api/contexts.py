@@ -15,10 +15,10 @@ from typing import Final
 import mmh3
 import msgspec
 
-from dynamo.core.codec import KEY_HASH_BYTES, BoundContext, bind_context
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
+from dynamo.core.encoding.codec import KEY_HASH_BYTES, BoundContext, bind_context
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.siblings import Context
+from dynamo.core.versioning.siblings import Context
 from dynamo.node.node import Node
 
 FOREIGN_CONTEXT: Final = "foreign-context: it is of another key, so it replaces and removes nothing"

@@ -13,15 +13,15 @@ from dynamo.core.buckets import property_settings
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.operations import LOOK, Delete, Outcome
-from dynamo.core.features import Feature
 from dynamo.core.ids import Bucket, Key, encode_bucket
-from dynamo.core.quorum import reads_all_writes
+from dynamo.core.quorums.quorum import reads_all_writes
 from dynamo.core.reports.keyspace import KeyCount
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.node import Node
 from dynamo.node.reports import keyspace
-from dynamo.node.reports.shared import SingleFlight
+from dynamo.node.reports.single_flight import SingleFlight
 
 DATABASES: Final = property_settings.DATABASES
 

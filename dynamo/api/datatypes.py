@@ -11,7 +11,7 @@ from dynamo.api.contexts import Contexts, context_for_key
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects import Objects, Trace
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
-from dynamo.core.codec import bind_context, encode_context
+from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.scripts import require_few_scripts
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import object_in
@@ -29,11 +29,11 @@ from dynamo.core.datatypes.operations import (
     ordered_feature,
     touch_from_now,
 )
-from dynamo.core.features import Feature
+from dynamo.core.encoding.codec import bind_context, encode_context
+from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum, reads_all_writes
-from dynamo.core.session_tokens import SessionState
-from dynamo.core.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, reads_all_writes
+from dynamo.core.versioning.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
 from dynamo.node.extensions.updates.coordinator import AppliedUpdate
 from dynamo.node.extensions.updates.request import AnyUpdateRequest

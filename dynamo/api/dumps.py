@@ -6,8 +6,9 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from dynamo.api.pace import WorkBudget
+from dynamo.api.work_budget import WorkBudget
 from dynamo.core.buckets.property_rules import complete_type
+from dynamo.core.cluster.features import Feature
 from dynamo.core.dumps.buckets import entries_of, plan
 from dynamo.core.dumps.contents import (
     DumpHeader,
@@ -22,9 +23,8 @@ from dynamo.core.dumps.contents import (
 )
 from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.dumps.states import each_checked
-from dynamo.core.features import Feature
 from dynamo.core.regions.region_config import prefixes_overlap
-from dynamo.core.steps import DECODED_BYTES_PER_STEP
+from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, OutcomeUnknown, Overloaded, UnknownBucketType
 from dynamo.node.node import Node
 

@@ -1,8 +1,8 @@
 """Computes when a value expires, from the TTL and jitter of its request and its bucket."""
 
 from dynamo.core.buckets.properties import Properties, RequestOptions
-from dynamo.core.features import Feature
-from dynamo.core.lifetimes import Lifetime
+from dynamo.core.cluster.features import Feature
+from dynamo.core.expiry.ttl import Lifetime
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 

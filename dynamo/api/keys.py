@@ -14,9 +14,9 @@ from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from dynamo.api.admission import Admission
-from dynamo.api.announcements import AnnouncementOrder, OutOfTurn
-from dynamo.api.pace import WorkBudget
-from dynamo.core.steps import DECODED_BYTES_PER_STEP
+from dynamo.api.pipeline_order import AnnouncementOrder, OutOfTurn
+from dynamo.api.work_budget import WorkBudget
+from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import DeadlineExceeded, DynamoError, Overloaded
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.requests.key_request import KeyRequest as KeyRequest

@@ -14,11 +14,11 @@ from typing import Final, TypeVar
 
 from msgspec import structs
 
-from dynamo.core.codec import decode_value, split_value
+from dynamo.core.encoding.codec import decode_value, split_value
 from dynamo.core.ids import Dot, Key
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Encoded, Siblings
-from dynamo.core.views import ObjectView, view_of
+from dynamo.core.objects.views import ObjectView, view_of
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.versioning.siblings import Encoded, Siblings
 from dynamo.errors import DeadlineExceeded, Overloaded
 from dynamo.node.requests.key_request import KeyRequest
 

@@ -16,8 +16,7 @@ from hmac import compare_digest
 from typing import Final, NamedTuple
 
 from dynamo.api.password_checks import PasswordChecks
-from dynamo.config import Logins as Mode
-from dynamo.core.metrics import Count, Metric
+from dynamo.core.support.metrics import Count, Metric
 from dynamo.core.users.channels import ALL_CHANNELS, NO_CHANNELS, ChannelGrants
 from dynamo.core.users.permissions import Permission, Scope, scope_in_words
 from dynamo.core.users.rates import RateLimiter
@@ -30,6 +29,7 @@ from dynamo.errors import (
     PermissionDenied,
     TooManyRequests,
 )
+from dynamo.settings.schema import Logins as Mode
 
 log = logging.getLogger(__name__)
 

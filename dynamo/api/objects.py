@@ -21,19 +21,19 @@ from dynamo.api.expiry import expires_at_ms
 from dynamo.api.keys import KeyRequest, Work
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.codec import decode_siblings, encode_value
-from dynamo.core.conditions import Condition, find_mismatch, require_match
-from dynamo.core.conflicts import visible_values
+from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_now, values_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import ReplaceObject, TouchObject
-from dynamo.core.features import Feature
+from dynamo.core.encoding.codec import decode_siblings, encode_value
+from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
-from dynamo.core.session_tokens import SessionState
-from dynamo.core.siblings import Context
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.objects.views import ObjectView, view_of
 from dynamo.core.values import Value, value_bytes
-from dynamo.core.views import ObjectView, view_of
+from dynamo.core.versioning.conditions import Condition, find_mismatch, require_match
+from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest, CodecError, DeadlineExceeded, ObjectTooLarge
 from dynamo.node.extensions.updates.coordinator import DeleteResult as DeleteResult
 from dynamo.node.extensions.updates.object_requests import object_result

@@ -8,11 +8,11 @@ from typing import Any, Final, TypeAlias
 from msgspec.structs import replace
 
 from dynamo.api.admission import Admission
-from dynamo.api.announcements import AnnouncementOrder, OutOfTurn
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.datatypes import Datatypes
 from dynamo.api.keys import KeyRequest, Keys, Work
 from dynamo.api.objects import Objects
+from dynamo.api.pipeline_order import AnnouncementOrder, OutOfTurn
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.bulk import extra_time_s
 from dynamo.core.datatypes.content import Content

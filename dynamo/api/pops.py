@@ -1,7 +1,7 @@
 """Blocking pops: pops from the first non-empty one of several keys, or waits for an element.
 
 Each attempt is an ordinary update of one key. A waiting pop does not count for admission control;
-`node/extensions/waiting/` wakes it.
+`node/extensions/blocking_pops/` wakes it.
 """
 
 import asyncio
@@ -10,12 +10,12 @@ from typing import Final, NamedTuple
 
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.databases import Databases
+from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.pops import PopRequest
 from dynamo.core.datatypes.operations import LOOK, Outcome, Refusal
-from dynamo.core.features import Feature
 from dynamo.core.ids import Key
 from dynamo.errors import AccessRefused, BadRequest, DynamoError, NotReady
-from dynamo.node.extensions.waiting.waiters import Waiter as Waiter
+from dynamo.node.extensions.blocking_pops.waiters import Waiter as Waiter
 from dynamo.node.node import Node
 from dynamo.node.tasks import woken
 

@@ -6,12 +6,12 @@ from typing import NamedTuple
 
 from dynamo.api.logins import ConnectionOrigin, LoginCredentials, Logins
 from dynamo.core.cluster.facts import USER, Fact
+from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.channels import Topic, introspect
 from dynamo.core.commands.command import Words
 from dynamo.core.commands.patterns import Pattern
 from dynamo.core.commands.replies import Reply
-from dynamo.core.features import Feature
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 from dynamo.core.users.channels import NO_CHANNELS, ChannelGrants
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import NotReady

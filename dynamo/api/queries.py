@@ -5,8 +5,8 @@ from contextlib import aclosing
 from typing import Final
 
 from dynamo.api.buckets import Buckets
-from dynamo.api.pace import WorkBudget
-from dynamo.core.features import Feature
+from dynamo.api.work_budget import WorkBudget
+from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import term_in

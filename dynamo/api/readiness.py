@@ -21,11 +21,11 @@ from dynamo.api.admin import Admin
 from dynamo.api.databases import DATABASES, Databases
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Address, Bucket, NodeId, encode_bucket, type_prefix
+from dynamo.core.reports.node_health import Quorums
 from dynamo.core.reports.quorum_rules import partitions_served
-from dynamo.core.reports.vitals import Quorums
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.node import Node
-from dynamo.node.reports.shared import SingleFlight
+from dynamo.node.reports.single_flight import SingleFlight
 
 
 class FrontEnd(enum.StrEnum):

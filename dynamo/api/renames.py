@@ -4,12 +4,12 @@ In an ordered (linearizable) Redis database, it takes effect at one point in the
 of the two keys:
 
 1. It deletes only the version that it has copied, as an EXEC after WATCH would.
-2. Other updates of the old key wait meanwhile (`node/extensions/ordering/holds.py`). A plain SET
-   does not wait. It is ordered after the RENAME, which then has nothing left to delete.
+2. Other updates of the old key wait meanwhile (`node/extensions/paxos/rename_locks.py`). A plain
+   SET does not wait. It is ordered after the RENAME, which then has nothing left to delete.
 3. If the old key has changed anyway, the RENAME starts again. It overwrites its first copy only if
    nobody has changed the new key. Otherwise a list element could be popped from both copies.
-4. It writes only in the bucket generation that it has read (`core/generations.py`). So if a FLUSHDB
-   empties the bucket meanwhile, the RENAME is ordered before the FLUSHDB.
+4. It writes only in the bucket generation that it has read (`core/objects/generations.py`). So if a
+   FLUSHDB empties the bucket meanwhile, the RENAME is ordered before the FLUSHDB.
 """
 
 import asyncio
@@ -18,6 +18,7 @@ from contextlib import suppress
 
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.operations import Operations, failure_of
+from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, TOO_MANY
 from dynamo.core.datatypes.operations import (
@@ -30,7 +31,6 @@ from dynamo.core.datatypes.operations import (
     Outcome,
     Restore,
 )
-from dynamo.core.features import Feature
 from dynamo.core.ids import Key
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
 from dynamo.node.node import Node

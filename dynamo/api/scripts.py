@@ -13,15 +13,15 @@ from typing import Final
 
 from dynamo.api.databases import Databases
 from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
+from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.scripts import SOURCE_BYTES_MAX, sha_of
 from dynamo.core.datatypes import content
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.draft import Draft
-from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import LOOK, Assign, Delete, Remove, Result, Script
-from dynamo.core.features import Feature
+from dynamo.core.datatypes.update_context import Moment
 from dynamo.core.ids import Actor, Dot, Key
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 

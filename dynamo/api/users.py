@@ -5,7 +5,7 @@ from typing import Final
 
 from dynamo.api.password_checks import PasswordChecks
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
 from dynamo.core.users.grant_warnings import warnings_about
 from dynamo.core.users.passwords import (

@@ -9,11 +9,11 @@ from dynamo.client.errors import BadAnswer, Unsupported
 from dynamo.client.headers import RECEIPT, SESSION, TTL, WARNING, id_header
 from dynamo.client.listing import NameStream
 from dynamo.client.loading import SingleFlightLoads
-from dynamo.client.mistakes import warn, warn_of_stand_ins
 from dynamo.client.network.connections import Connections
 from dynamo.client.options import KeyOptions, parameters_of
 from dynamo.client.paths import Name, Option, name_bytes
 from dynamo.client.requests import ClientRequest
+from dynamo.client.usage_warnings import warn, warn_of_stand_ins
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.receipts import Receipt, decode_receipt
 from dynamo.errors import CodecError, DynamoError

@@ -1,4 +1,4 @@
-"""The client for one bucket. `single_keys.py` and `whole_bucket.py` have its plain requests."""
+"""The client for one bucket. `single_keys.py` and `bucket_admin.py` have its plain requests."""
 
 import inspect
 import time
@@ -17,7 +17,6 @@ from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.headers import TTL
 from dynamo.client.indexes import Indexes, entries_beside, with_indexes
-from dynamo.client.mistakes import warn_of_stand_ins
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -29,6 +28,7 @@ from dynamo.client.options import (
 from dynamo.client.paths import Name
 from dynamo.client.retries import RETRY_S, UpdateRetries
 from dynamo.client.single_keys import SingleKeys
+from dynamo.client.usage_warnings import warn_of_stand_ins
 from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, only_stand_ins

@@ -23,13 +23,13 @@ from dynamo.client.buckets import BucketClient
 from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.errors import Unavailable
 from dynamo.client.loading import SingleFlightLoads
-from dynamo.client.mistakes import warn_of_misspelt
 from dynamo.client.network.connections import Connections, LoopConnections
 from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.network.transport import Transport
 from dynamo.client.paths import Name, Option, name_bytes, type_path
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.requests import ClientRequest, checked_timeout_s
+from dynamo.client.usage_warnings import warn_of_misspelt
 from dynamo.client.users import Users
 from dynamo.client.values import Resolver
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket

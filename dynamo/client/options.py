@@ -2,10 +2,10 @@
 
 from typing import TypedDict, TypeVar, cast
 
-from dynamo.client.mistakes import warn
 from dynamo.client.paths import Option, Quorum
 from dynamo.client.sessions import Session
-from dynamo.core.typos import suspected_name
+from dynamo.client.usage_warnings import warn
+from dynamo.core.support.typos import suspected_name
 from dynamo.errors import BadRequest
 
 

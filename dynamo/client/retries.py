@@ -18,7 +18,7 @@ from dynamo.client.answers import Answer, expect_status
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.network.connections import Connections
 from dynamo.client.requests import checked_timeout_s
-from dynamo.core.backoff import next_pause_s
+from dynamo.core.support.backoff import next_pause_s
 from dynamo.errors import DynamoError
 
 RETRY_S: Final = 30.0

@@ -11,12 +11,12 @@ from dynamo.client.answers import (
     reached_primary,
     require_route,
 )
+from dynamo.client.bucket_admin import WholeBucket
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.codecs import Codec, T, encode_with
 from dynamo.client.conditions import Expected, condition_headers
 from dynamo.client.headers import VCLOCK, write_headers
 from dynamo.client.indexes import Indexes, with_indexes
-from dynamo.client.mistakes import UNDELETED, UNREPLACED, warn_of_stand_ins
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -25,8 +25,8 @@ from dynamo.client.options import (
 )
 from dynamo.client.paths import Name, key_path
 from dynamo.client.requests import ClientRequest
+from dynamo.client.usage_warnings import UNDELETED, UNREPLACED, warn_of_stand_ins
 from dynamo.client.values import Context, Found, Resolver
-from dynamo.client.whole_bucket import WholeBucket
 from dynamo.core.values import Value
 
 # Asks for all siblings in one answer.

@@ -4,7 +4,7 @@ The copy is a directory of the same kind, so a node or `dynamo up` can start on 
 from its original, so both can run.
 
 Snapshots of all stores are taken before the first is copied, so that they belong together
-(`core/backups.py`) however long the copying takes.
+(`core/cluster/backups.py`) however long the copying takes.
 """
 
 import os
@@ -27,13 +27,13 @@ from rich.progress import (
     TimeRemainingColumn,
 )
 
-from dynamo.core.backups import Backup
+from dynamo.core.cluster.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StartupError, StorageError
+from dynamo.files.private_files import DIRECTORY_MODE, private_opener
 from dynamo.local.cluster_directory import DATA, SHARED
-from dynamo.local_clusters import HISTORY, MARKER
+from dynamo.local.discovery import HISTORY, MARKER
 from dynamo.process.installation import own_command
-from dynamo.process.private_files import DIRECTORY_MODE, private_opener
 from dynamo.storage.disk.backup_file import BACKUP_FILE, encode_backup
 from dynamo.storage.disk.directory import (
     ENGINE,

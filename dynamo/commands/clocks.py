@@ -8,7 +8,7 @@ from rich.console import Console
 from dynamo.client.paths import Quorum
 from dynamo.client.reports import parse_report
 from dynamo.client.values import Context
-from dynamo.commands.ask import KeyTarget, print_how_to_resolve, read_exit_status
+from dynamo.commands.key_requests import KeyTarget, print_how_to_resolve, read_exit_status
 from dynamo.commands.printing import Exit, one_line, print_json, printable, table_of
 from dynamo.core.reports.key_clocks import KeyClocks
 from dynamo.core.reports.key_copies import Sibling

@@ -14,7 +14,7 @@ from dynamo.commands.printing import Exit, print_json
 from dynamo.commands.upgrade import upgrade
 from dynamo.core.cluster.placement import WEIGHT_MAX
 from dynamo.core.ids import is_node_id
-from dynamo.core.moves.report import MoveStatus, Preview
+from dynamo.core.rebalancing.report import MoveStatus, Preview
 from dynamo.terminal.options import (
     FiniteRange,
     asks_nodes,

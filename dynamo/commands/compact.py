@@ -7,7 +7,7 @@ from rich.filesize import decimal
 
 from dynamo.errors import StartupError, StorageError
 from dynamo.local.cluster_directory import DATA
-from dynamo.local_clusters import MARKER
+from dynamo.local.discovery import MARKER
 from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, further_processes, lock_directory
 from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.disk.lmdb_compact import compact_store

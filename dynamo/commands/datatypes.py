@@ -12,8 +12,8 @@ from dynamo.client.datatypes.operations import Increment, Members
 from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
 from dynamo.commands import key_options as options
-from dynamo.commands.ask import KeyTarget, expiry_text, warn_of_stand_ins, write_options
 from dynamo.commands.key_options import Command, examples
+from dynamo.commands.key_requests import KeyTarget, expiry_text, warn_of_stand_ins, write_options
 from dynamo.commands.printing import Exit, one_line, print_json
 from dynamo.terminal.options import credentials
 

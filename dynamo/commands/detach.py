@@ -9,7 +9,7 @@ from rich.console import Console
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StorageError
 from dynamo.local.cluster_directory import DATA
-from dynamo.local_clusters import MARKER
+from dynamo.local.discovery import MARKER
 from dynamo.storage.disk.directory import FORMAT_FILE, further_processes, lock_directory
 from dynamo.storage.disk.lineage import LineageFile, detached_lineage
 

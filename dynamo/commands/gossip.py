@@ -25,7 +25,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.reports.gossip import Belief, Gossip, LearnedChange
 from dynamo.core.reports.wording import duration
 from dynamo.errors import DynamoError
-from dynamo.local_clusters import local_peers
+from dynamo.local.discovery import local_peers
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import asks_nodes, credentials
 

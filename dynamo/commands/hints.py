@@ -14,10 +14,10 @@ from dynamo.commands import key_options as options
 from dynamo.commands.one_node import PING_S_MAX, POLL_S, one_node, warn_of_silent_nodes
 from dynamo.commands.printing import Exit, print_json, table_of
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.holdings import Hints
+from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import subject_and_verb
 from dynamo.errors import DynamoError
-from dynamo.local_clusters import local_peers
+from dynamo.local.discovery import local_peers
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import FiniteRange, asks_nodes, credentials, repeated_options
 

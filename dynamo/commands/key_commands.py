@@ -1,4 +1,4 @@
-"""The arguments and help of `dynamo get`, `put`, `touch`, `delete` and `locate`; see `ask.py`."""
+"""The arguments and help of `dynamo get`, `put`, `touch`, `delete` and `locate`."""
 
 import asyncio
 import mimetypes
@@ -9,11 +9,11 @@ import click
 from rich.console import Console
 
 from dynamo.client.paths import Quorum
-from dynamo.commands import ask
 from dynamo.commands import key_options as options
-from dynamo.commands.ask import KeyTarget
+from dynamo.commands import key_requests
 from dynamo.commands.clocks import get_clocks
 from dynamo.commands.key_options import examples
+from dynamo.commands.key_requests import KeyTarget
 from dynamo.terminal.console import plain_console
 
 
@@ -42,7 +42,7 @@ def get(
     If concurrent writes left siblings, prints all of them and the context that a write needs to
     replace them; the exit status is 3. If there is no value, it is 4.
     """
-    read = get_clocks if clocks else ask.get
+    read = get_clocks if clocks else key_requests.get
     raise SystemExit(asyncio.run(read(target, r=r, as_json=as_json, trace=trace)))
 
 
@@ -107,7 +107,7 @@ def put(
         body, guessed = file.read(), mimetypes.guess_type(file.name)[0]
     else:
         raise click.UsageError("give either VALUE (`-` for standard input) or --file")
-    work = ask.put(
+    work = key_requests.put(
         target,
         body,
         content_type=content_type or guessed or "application/octet-stream",
@@ -135,7 +135,9 @@ def touch(
 
     The value of KEY in BUCKET stays as it is. The exit status is 4 if there is none.
     """
-    raise SystemExit(asyncio.run(ask.touch(target, ttl_s=ttl_s, ttl_jitter=ttl_jitter, w=w)))
+    raise SystemExit(
+        asyncio.run(key_requests.touch(target, ttl_s=ttl_s, ttl_jitter=ttl_jitter, w=w))
+    )
 
 
 @click.command(epilog=examples("dynamo delete fruit apple"))
@@ -164,7 +166,7 @@ def delete(
     The exit status is 4 if there was no value. It is 7 if --if-match, or in a consistent bucket the
     context, does not name the current value.
     """
-    work = ask.delete(target, context=context, if_match=if_match, r=r, w=w, trace=trace)
+    work = key_requests.delete(target, context=context, if_match=if_match, r=r, w=w, trace=trace)
     raise SystemExit(asyncio.run(work))
 
 
@@ -176,4 +178,4 @@ def locate(target: KeyTarget, as_json: bool) -> None:
 
     Lists the primaries of KEY in BUCKET, then the nodes that can stand in for them.
     """
-    raise SystemExit(asyncio.run(ask.locate(target, plain_console(), as_json=as_json)))
+    raise SystemExit(asyncio.run(key_requests.locate(target, plain_console(), as_json=as_json)))

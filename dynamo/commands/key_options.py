@@ -9,7 +9,7 @@ import click
 from rich.console import Console
 
 from dynamo.client.paths import Quorum
-from dynamo.commands.ask import KeyTarget
+from dynamo.commands.key_requests import KeyTarget
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import FiniteRange, asks_nodes, quorum_text

@@ -6,7 +6,7 @@ from typing import Final
 from rich.filesize import decimal
 
 from dynamo.commands.printing import printable, table_of
-from dynamo.core.moves.report import MoveStatus, NodeShare, Preview, State
+from dynamo.core.rebalancing.report import MoveStatus, NodeShare, Preview, State
 from dynamo.core.reports.wording import duration, group_by_machine
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import command_line, with_connection_options

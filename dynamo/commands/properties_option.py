@@ -12,10 +12,10 @@ import click
 
 from dynamo.client.answers import JsonObject
 from dynamo.client.errors import Refused
-from dynamo.client.mistakes import unknown_properties
+from dynamo.client.usage_warnings import unknown_properties
 from dynamo.commands.printing import one_line
 from dynamo.core.buckets.property_rules import allowed_values
-from dynamo.process.text_files import NotText, read_text
+from dynamo.files.text_files import NotText, read_text
 
 _CODE = re.compile(r"\b(\w+): not_\w+")
 """Riak's refusal of a value, such as `n_val: not_integer`."""

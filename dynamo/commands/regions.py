@@ -18,7 +18,7 @@ from dynamo.commands.region_status import print_status, problems_in, warn_of_oth
 from dynamo.core.regions.changes import leaving_risk, takeover_risk
 from dynamo.core.regions.region_config import Card, Deletes
 from dynamo.core.reports.regions import Regions
-from dynamo.process.text_files import NotText, read_text
+from dynamo.files.text_files import NotText, read_text
 from dynamo.terminal.options import asks_nodes, credentials, with_connection_options
 
 TIMEOUT_S: Final = 60.0

@@ -9,7 +9,7 @@ import msgspec
 
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
-from dynamo.core.moves.report import MoveStatus
+from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
 from dynamo.terminal.options import asks_nodes, credentials

@@ -14,11 +14,11 @@ from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, one_node
 from dynamo.commands.printing import Exit, print_json, printable, table_of
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.evidence import Tone
+from dynamo.core.reports.health_summary import Tone
 from dynamo.core.reports.hidden_writes import HiddenWrites
 from dynamo.core.reports.members import Member, MemberList
+from dynamo.core.reports.node_health import NodeHealth, Vitals
 from dynamo.core.reports.verdict import Health
-from dynamo.core.reports.vitals import NodeHealth, Vitals
 from dynamo.core.reports.wording import group_by_machine, list_nodes, pluralize
 from dynamo.errors import ConfigError, DynamoError
 from dynamo.terminal.console import plain_console

@@ -22,15 +22,15 @@ from dynamo.client.reports import Load, MemberList, members_of, parse_report, se
 from dynamo.commands.up_first_steps import print_first_steps
 from dynamo.commands.up_moves import MoveLines
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.report import MoveStatus
+from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.errors import DynamoError
+from dynamo.files.private_files import is_exposed
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.cluster_directory import DATA
 from dynamo.local.node_process import NodeProcess, ProcessState
-from dynamo.local.settling import removed_in
-from dynamo.process import advice
-from dynamo.process.private_files import is_exposed
+from dynamo.local.readiness import removed_in
 from dynamo.process.signals import on_stop_signals, run_unless_stopped
+from dynamo.settings import advice
 from dynamo.storage.disk.directory import ENGINE
 
 REFRESH_S = 1.0

@@ -4,10 +4,10 @@ import shlex
 
 from rich.console import Console
 
-from dynamo.config import NodeConfig
 from dynamo.local.cluster import N_VAL_DEFAULT, REDIS_PORT_OFFSET, LocalCluster
 from dynamo.local.cluster_directory import ADMIN_LOGIN, CERTS
-from dynamo.local.locks import ADMIN
+from dynamo.local.security import ADMIN
+from dynamo.settings.schema import NodeConfig
 from dynamo.tls.names import CA_FILE
 
 

@@ -5,7 +5,7 @@ from collections import defaultdict
 
 from dynamo.commands.moves_printing import progress_line
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.report import MoveStatus
+from dynamo.core.rebalancing.report import MoveStatus
 
 PROGRESS_S = 5.0
 """The least time between two lines of progress."""

@@ -18,7 +18,7 @@ from dynamo.core.users.changes import RATE_MAX, UserChanged, UserInfo
 from dynamo.core.users.passwords import CHOSEN_CHARS_MAX, CHOSEN_CHARS_MIN
 from dynamo.core.users.permissions import Permission
 from dynamo.credentials import meant_password, write_login
-from dynamo.process.text_files import NotText, text_of
+from dynamo.files.text_files import NotText, text_of
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import (
     STANDARD_OUTPUT,

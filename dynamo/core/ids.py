@@ -5,7 +5,7 @@ the first two. That makes it unambiguous and gives all keys of a bucket one pref
 one contiguous range of a partition.
 
 In a bucket that was flushed, a *tag* with the generation stands before the key's name
-(`generations.py`). It changes neither the key's partition nor its `Key`.
+(`objects/generations.py`). It changes neither the key's partition nor its `Key`.
 """
 
 import re

@@ -12,7 +12,10 @@ VALUE_ENTRIES_MAX = 4096
 malformed head can claim: msgpack allocates the declared length of every nested array."""
 
 TOUCH_TYPE = "touch"
-"""The content type of a tombstone that is a touch (`touches.py`). Other tombstones have none."""
+"""The content type of a tombstone that is a touch (`objects/touches.py`).
+
+Other tombstones have none.
+"""
 
 
 _ENTRY_BYTES = 4  # about what the encoding of a value adds to each text
@@ -49,7 +52,7 @@ class Value:
             write it.
         deleted: this is a tombstone; the body and metadata are empty.
         policy: whether its bucket kept siblings or showed the latest value when it was written
-            (`conflicts.py`). None if that is not recorded, as by releases up to 0.5.0.
+            (`objects/conflicts.py`). None if that is not recorded, as by releases up to 0.5.0.
 
     Texts hold header bytes decoded with `surrogateescape`.
     """

@@ -8,7 +8,6 @@ import json
 from collections.abc import Iterator
 from typing import Final, TypeGuard
 
-from dynamo.core.codec import decode_context
 from dynamo.core.datatypes.as_objects import to_json
 from dynamo.core.datatypes.content import ENABLED, NUMBERS, Kind, field_kind
 from dynamo.core.datatypes.operations import (
@@ -24,6 +23,7 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.datatypes.versions import DEPTH_MAX
+from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Actor
 from dynamo.errors import BadRequest, CodecError
 

@@ -11,7 +11,7 @@ from functools import partial
 
 from dynamo.api.api import Api
 from dynamo.api.large_answers import LARGE_BYTES
-from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import Count, Gauge, Metric
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded, QuorumError
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.failures import WRITING, reply_to, with_retry_headers, without_challenge

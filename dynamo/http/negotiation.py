@@ -6,7 +6,13 @@ from collections.abc import Mapping
 from email.utils import mktime_tz, parsedate_tz
 from functools import lru_cache
 
-from dynamo.core.conditions import ANY_TAG, Condition, Mismatch, ResourceState, find_mismatch
+from dynamo.core.versioning.conditions import (
+    ANY_TAG,
+    Condition,
+    Mismatch,
+    ResourceState,
+    find_mismatch,
+)
 
 Headers = Mapping[str, str]
 

@@ -12,8 +12,8 @@ import msgspec
 
 from dynamo.core.buckets.properties import NO_OPTIONS, Count, RequestOptions
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
-from dynamo.core.lifetimes import ALLOWED, lifetime_errors
-from dynamo.core.session_tokens import SessionState
+from dynamo.core.encoding.session_tokens import SessionState
+from dynamo.core.expiry.ttl import ALLOWED, lifetime_errors
 from dynamo.errors import BadRequest, DeadlineExceeded
 from dynamo.http.paths import decode
 

@@ -6,9 +6,9 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import quote_plus
 
-from dynamo.core.conditions import vtag
 from dynamo.core.ids import Dot
 from dynamo.core.values import Link, Value
+from dynamo.core.versioning.conditions import vtag
 from dynamo.http.paths import PathNames, PathStyle
 
 _DIGITS: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"

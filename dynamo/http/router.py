@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.api.api import Api
-from dynamo.core.metrics import Metric
+from dynamo.core.support.metrics import Metric
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotReady
 from dynamo.http.cors import CorsPolicy

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import quote
 
-from dynamo.core.typos import suspected_name
+from dynamo.core.support.typos import suspected_name
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.parameters import parse_query
 

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from dynamo.core.codec import decode_context
-from dynamo.core.siblings import Context
+from dynamo.core.encoding.codec import decode_context
 from dynamo.core.values import Link, Value, make_value
+from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest, CodecError
 from dynamo.http.parameters import WHOLE_NUMBER
 from dynamo.http.paths import PathNames, PathStyle, decode

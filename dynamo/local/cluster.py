@@ -13,17 +13,17 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self, cast
 
-from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.buckets.property_rules import DEFAULTS
 from dynamo.core.ids import NodeId
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import ConfigError, StartupError
-from dynamo.local import locks
+from dynamo.local import security
 from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, number_of
 from dynamo.local.node_process import COMMAND, READY_S_MAX, NodeProcess, ProcessState
-from dynamo.local.settling import POLL_S, ask_removed, until_connected, why_unsettled
+from dynamo.local.readiness import POLL_S, ask_removed, until_connected, why_unsettled
 from dynamo.net.ports import http_port, redis_port, rpc_port
-from dynamo.settings import Settings, load_shared, write_shared
+from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
+from dynamo.settings.toml_files import Settings, load_shared, write_shared
 
 BASE_PORT_DEFAULT: Final = 8098
 
@@ -117,7 +117,7 @@ class LocalCluster:
     @property
     def credentials(self) -> CredentialOptions:
         """The `Client` keyword arguments that give full access to the nodes."""
-        return locks.admin_credentials(self.data_dir) if self.is_secure else NO_LOGIN
+        return security.admin_credentials(self.data_dir) if self.is_secure else NO_LOGIN
 
     @property
     def founders(self) -> int:
@@ -152,7 +152,7 @@ class LocalCluster:
             if self._locked_directory().is_new:
                 await self.settled(SETTLED_S_MAX + _READY_S_EACH * len(self.nodes))
             if self.is_secure:
-                await locks.make_admin(self.data_dir, self._serving_nodes()[0])
+                await security.make_admin(self.data_dir, self._serving_nodes()[0])
         except BaseException:
             await self.stop()
             raise
@@ -280,7 +280,7 @@ class LocalCluster:
     def _issue_certificates(self, of_nodes: Sequence[Settings]) -> None:
         if self.is_secure:
             configs = [settings.node for settings in of_nodes]
-            locks.issue_certificates(self.data_dir, of_nodes[0].cluster.name, configs)
+            security.issue_certificates(self.data_dir, of_nodes[0].cluster.name, configs)
 
     def _require_startable(self, of_nodes: Sequence[Settings]) -> None:
         for settings in of_nodes:
@@ -316,7 +316,7 @@ class LocalCluster:
         if self._serves_redis:
             configs = list(map(_with_redis_port, configs))
         if self.is_secure:
-            configs = list(map(locks.with_tls_and_logins, configs))
+            configs = list(map(security.with_tls_and_logins, configs))
         return [Settings(cluster=cluster, node=self._adjust_config(config)) for config in configs]
 
     def _seed(self, node_id: NodeId) -> Seed:

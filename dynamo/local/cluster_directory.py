@@ -6,7 +6,7 @@
     data_dir/n1/data/         its data
     data_dir/dynamo-up.toml   the settings shared by all nodes, as last given
     data_dir/members.json     exists once nodes were added or removed; see `_ClusterHistory`
-    data_dir/certs/           with admin.login, of a secure cluster; see `locks.py`
+    data_dir/certs/           with admin.login, of a secure cluster; see `security.py`
 
 The node processes inherit the locked file. The lock is released when all of them have ended, in any
 way, so it cannot be stale like a process id in a file.
@@ -26,9 +26,9 @@ import msgspec
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
-from dynamo.local_clusters import HISTORY, MARKER
-from dynamo.process.private_files import DIRECTORY_MODE
-from dynamo.settings import replace_file
+from dynamo.files.private_files import DIRECTORY_MODE
+from dynamo.local.discovery import HISTORY, MARKER
+from dynamo.settings.toml_files import replace_file
 
 SHARED: Final = "dynamo-up.toml"
 

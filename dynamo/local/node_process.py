@@ -14,17 +14,17 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.client.client import Client
-from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.core.users.registry import LOCAL_ADMIN
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError, StartupError
+from dynamo.local.admin_login import local_url
+from dynamo.local.discovery import node_url
 from dynamo.local.server_process import READY_S_MAX, STOP_S_MAX, ProcessState, ServerProcess
-from dynamo.local_admin import local_url
-from dynamo.local_clusters import node_url
 from dynamo.process.installation import own_command
-from dynamo.settings import Settings, write
-from dynamo.variables import without_settings
+from dynamo.settings.schema import NodeConfig
+from dynamo.settings.toml_files import Settings, write
+from dynamo.settings.variables import without_settings
 
 __all__ = ["COMMAND", "READY_S_MAX", "STOP_S_MAX", "NodeProcess", "ProcessState"]
 

@@ -13,9 +13,9 @@ from itertools import combinations
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from dynamo.config import NodeConfig, Seed
 from dynamo.core.ids import is_node_id, process_id
 from dynamo.errors import ConfigError, StartupError
+from dynamo.settings.schema import NodeConfig, Seed
 from dynamo.storage.disk.directory import PROCESSES, further_processes
 
 REMOVED_STATUS: Final = 3

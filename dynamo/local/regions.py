@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.client.client import Client
-from dynamo.config import NodeConfig
 from dynamo.core.ids import Address
 from dynamo.core.regions.region_config import ADDRESSES_MAX
 from dynamo.errors import StartupError
+from dynamo.files.private_files import DIRECTORY_MODE
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
 from dynamo.net.ports import Port
-from dynamo.process.private_files import DIRECTORY_MODE
+from dynamo.settings.schema import NodeConfig
 
 NODES_MAX: Final = ADDRESSES_MAX
 PORTS_APART: Final = 25

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.errors import StartupError
-from dynamo.process.private_files import FILE_MODE
+from dynamo.files.private_files import FILE_MODE
 
 READY_S_MAX: Final = 30.0  # two seconds is usual; five nodes on one busy core need more
 

@@ -14,9 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dynamo.config import NodeConfig
-from dynamo.core.backoff import next_pause_s
 from dynamo.core.ids import NodeId
+from dynamo.core.support.backoff import next_pause_s
 from dynamo.errors import StartupError
 from dynamo.local.processes import REMOVED_STATUS, configs_of, require_all_run
 from dynamo.net.ports import require_free_ports
@@ -29,7 +28,8 @@ from dynamo.process.standard_streams import (
     print_line,
     write_in_background,
 )
-from dynamo.settings import load
+from dynamo.settings.schema import NodeConfig
+from dynamo.settings.toml_files import load
 from dynamo.tls.certificates import certificates_of
 
 log = logging.getLogger(__name__)

@@ -26,7 +26,7 @@ from dynamo.core.commands.replies import (
 )
 from dynamo.core.commands.scripts import NOT_COMPILED, STEPS_MAX, TOO_LONG, Call, sha_of
 from dynamo.core.datatypes.operations import Script
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 
 BYTES_MAX: Final = 4 * 2**20
 """The memory guaranteed to a script, and the size limit of its arguments and of each reply."""

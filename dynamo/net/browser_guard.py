@@ -19,7 +19,7 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import SplitResult, urlsplit
 
-from dynamo.config import NodeConfig
+from dynamo.settings.schema import NodeConfig
 
 Headers = Mapping[str, str]
 

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from typing import Any, Final, NamedTuple
 
-from dynamo.config import NodeConfig
 from dynamo.core.ids import Address
 from dynamo.errors import StartupError
+from dynamo.settings.schema import NodeConfig
 
 _NO_SUCH_ADDRESS: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
 

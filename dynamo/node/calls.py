@@ -6,9 +6,9 @@ from copy import copy
 from functools import partial
 from typing import Protocol, TypeVar
 
-from dynamo.core.codec import decode_clock
+from dynamo.core.encoding.codec import decode_clock
 from dynamo.core.ids import NodeId
-from dynamo.core.siblings import DottedVersionVector
+from dynamo.core.versioning.siblings import DottedVersionVector
 from dynamo.errors import Corrupted, DynamoError, StorageError
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Done, R, Request

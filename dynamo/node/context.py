@@ -10,12 +10,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.node.deadlines import Deadlines
 from dynamo.node.pacing import Pacer
 from dynamo.node.stats import Counters, Stats
 from dynamo.node.tasks import Tasks
+from dynamo.settings.schema import ClusterConfig, NodeConfig
 
 TASKS_MAX: Final = 10_000
 """The most background tasks at a time.

@@ -10,8 +10,7 @@ import random
 from collections.abc import Callable
 from typing import Protocol
 
-from dynamo.config import ClusterConfig, NodeConfig, with_safe_timeout
-from dynamo.core.backups import Backup
+from dynamo.core.cluster.backups import Backup
 from dynamo.core.cluster.facts import MEMBER, PROPERTIES, TYPE, Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.membership import member_name
@@ -22,13 +21,14 @@ from dynamo.errors import (
 )
 from dynamo.node.assembly.assembly import Assembly
 from dynamo.node.context import new_context
-from dynamo.node.membership.copies import check_old_address, forget_originals
+from dynamo.node.membership.clone_check import check_old_address, forget_originals
 from dynamo.node.placement.planner import Planner
 from dynamo.node.tasks import woken
 from dynamo.process.ticks import until_tick_s
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
+from dynamo.settings.schema import ClusterConfig, NodeConfig, with_safe_timeout
 from dynamo.storage.disk.lineage import LineageStore
 from dynamo.storage.engine import Engine
 from dynamo.storage.level_lock import LevelLock

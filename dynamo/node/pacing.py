@@ -23,7 +23,7 @@ add its own on top. TCP BBR has this problem with its round trip time, and the s
 (ProbeRTT).
 
 While partitions move, the factor is 2.5. Copies that restore a lost replica also have a minimum
-rate, whatever the latencies are (`sync/copy_budget.py`).
+rate, whatever the latencies are (`streaming/copy_budget.py`).
 """
 
 import asyncio
@@ -33,7 +33,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
-from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import Count, Gauge, Metric
 from dynamo.node.part import Job, Part
 
 WINDOW_S = 0.5

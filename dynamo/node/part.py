@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from dynamo.core.ids import NodeId
-from dynamo.core.metrics import Metric
+from dynamo.core.support.metrics import Metric
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.server import Respond
 

@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Annotated, get_type_hints
 
-from dynamo.core.codec import uncompressed_bytes
-from dynamo.core.metrics import Count, Gauge, Histogram, HistogramBuckets, Metric
-from dynamo.core.siblings import Siblings
+from dynamo.core.encoding.codec import uncompressed_bytes
+from dynamo.core.support.metrics import Count, Gauge, Histogram, HistogramBuckets, Metric
+from dynamo.core.versioning.siblings import Siblings
 
 WINDOW_S = 60
 

@@ -9,7 +9,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
-from dynamo.core.metrics import Count, Metric
+from dynamo.core.support.metrics import Count, Metric
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.part import Part
 

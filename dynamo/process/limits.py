@@ -5,9 +5,9 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
-from dynamo.config import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED, NodeConfig
 from dynamo.errors import StartupError
 from dynamo.net.open_files import FILES_WANTED, raise_limit
+from dynamo.settings.schema import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED, NodeConfig
 
 FILES_MIN: Final = 32
 """A node without peers and clients has about 20 files open."""

@@ -10,8 +10,8 @@ import logging
 import sys
 import time
 
-from dynamo.config import LogFormat, LogLevel
 from dynamo.core.ids import NodeId
+from dynamo.settings.schema import LogFormat, LogLevel
 
 # The attributes of every record; formatters add `message` and `asctime`.
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from dynamo.core.metrics import Count, Metric
+from dynamo.core.support.metrics import Count, Metric
 
 log = logging.getLogger(__name__)
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 
-from dynamo.api.announcements import AnnouncementOrder
 from dynamo.api.operations import Done, Step, failure_of, is_read
+from dynamo.api.pipeline_order import AnnouncementOrder
 from dynamo.core.commands.command import CommandPlan
 from dynamo.core.commands.replies import Failure, Lazy, Reply
 from dynamo.core.datatypes.operations import Operation, Outcome, Script, announces

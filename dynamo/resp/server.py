@@ -3,7 +3,7 @@
 import asyncio
 
 from dynamo.api.api import Api
-from dynamo.core.metrics import Count, Gauge
+from dynamo.core.support.metrics import Count, Gauge
 from dynamo.net.listener import Listener, MakeListener
 from dynamo.net.ports import redis_port
 from dynamo.resp.commands.command import ConnectionTotals

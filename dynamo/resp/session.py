@@ -3,7 +3,7 @@
 Commands that arrive together run as one batch, and are answered in order. For example, in the
 pipeline `SET a 1`, `SET b 2`, `GET a`, both SETs start at once, and the GET follows the first. So
 another client may see b change before a. Only list pushes and messages wait for earlier commands on
-other keys (`api/announcements.py`).
+other keys (`api/pipeline_order.py`).
 
 Clients send SELECT or MULTI, and go on without looking at the reply. So the rate limit counts only
 keys, and if overload forces the refusal of such a command, the connection is closed.

@@ -6,7 +6,7 @@ happened.
 
 import enum
 
-from dynamo.core.quorum import N_MAX
+from dynamo.core.quorums.quorum import N_MAX
 from dynamo.errors import (
     BadRequest,
     ChunksMissing,

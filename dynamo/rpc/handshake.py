@@ -28,15 +28,15 @@ from typing import NamedTuple, Protocol
 import msgpack
 import msgspec
 
-from dynamo.config import BUCKET_SETTINGS
 from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.lineage import Lineage, LineagePoint, is_of_original
 from dynamo.core.cluster.membership import MemberRecord, MemberState
-from dynamo.core.cluster.standing import MembershipStatement
+from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.frames import Body, frame
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
+from dynamo.settings.schema import BUCKET_SETTINGS
 from dynamo.tls.names import node_uri
 
 HELLO_BYTES_MAX = 4096

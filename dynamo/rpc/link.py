@@ -6,8 +6,8 @@ from collections.abc import Set
 from contextlib import nullcontext, suppress
 from typing import Protocol
 
-from dynamo.core.backoff import next_pause_s
 from dynamo.core.ids import NodeId
+from dynamo.core.support.backoff import next_pause_s
 from dynamo.errors import PeerError, PeerUnreachable
 from dynamo.rpc.caller import OutgoingConnection
 

@@ -21,8 +21,8 @@ from dynamo.storage.records import (
     next_storage_key,
     partition_prefix,
 )
+from dynamo.storage.secondary_index import field_prefix
 from dynamo.storage.tables import KeyRange, Table
-from dynamo.storage.terms import field_prefix
 
 _STORAGE_KEYS_AT_ONCE_MAX = 256
 

@@ -13,10 +13,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from dynamo.core.codec import clock_of
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.merkle import digest_of
 from dynamo.errors import Corrupted, Overloaded, StorageError
-from dynamo.storage.companions import ObjectChange, OnQueued
+from dynamo.storage.derived_tables import ObjectChange, OnQueued
 from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow
 from dynamo.storage.records import after_prefix, seal, storage_key_of, unseal
 from dynamo.storage.tables import Table

@@ -12,7 +12,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
-from dynamo.core.codec import clock_of
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import Bucket, decode_key, encode_bucket
 from dynamo.errors import CodecError, Corrupted, StorageError
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine

@@ -23,9 +23,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
-from dynamo.core.actors import Minter
 from dynamo.core.chunks.heads import content_bytes
-from dynamo.core.codec import (
+from dynamo.core.encoding.codec import (
     clock_of,
     decode_siblings,
     encode_siblings,
@@ -33,22 +32,23 @@ from dynamo.core.codec import (
     is_plain,
     supersedes,
 )
-from dynamo.core.conflicts import is_live
-from dynamo.core.deaths import death_ms
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
-from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.objects.conflicts import is_live
+from dynamo.core.objects.dead_keys import death_ms
+from dynamo.core.versioning.actors import Minter
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import NoRoom, StorageError, if_unused
 from dynamo.storage.chunks.store import ChunkStore
-from dynamo.storage.collected import RecentlyCollected
-from dynamo.storage.companions import UNREAD, Companion, ObjectChange
-from dynamo.storage.dropped import DroppedBuckets
+from dynamo.storage.derived_tables import UNREAD, Companion, ObjectChange
+from dynamo.storage.dropped_buckets import DroppedBuckets
 from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, PutRow, RemovalBatch
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.object_reader import ObjectReader
+from dynamo.storage.recently_collected import RecentlyCollected
 from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex, state_digest
-from dynamo.storage.unverified import UnverifiedKeys
+from dynamo.storage.unverified_keys import UnverifiedKeys
 
 _TABLE = Table.OBJECTS
 
@@ -102,8 +102,8 @@ class ObjectStore(ObjectReader):
         on_written: called with the keys of each batch of writes that is coordinated here.
         on_concurrent: called with the key, the held and the merged state of each merge that has
             changed a copy, and left values of several actors in it.
-        is_flushed: whether a FLUSHDB has made an encoded key obsolete (`core/generations.py`), so
-            that a merge need not store it.
+        is_flushed: whether a FLUSHDB has made an encoded key obsolete
+            (`core/objects/generations.py`), so that a merge need not store it.
         shortened: the prefixes of the keys whose records may be stored in a compact form
             (`short_forms.py`).
     """

@@ -1,8 +1,8 @@
-"""A replica's Paxos promises for linearizable updates (`node/extensions/ordering/`).
+"""A replica's Paxos promises for linearizable updates (`node/extensions/paxos/`).
 
 The promises are a term (a Paxos ballot number) for each partition, and one *floor*: a lower bound
-for the stamps that order new writes (`core/stamps.py`). Both only rise. They are rows of `META`, so
-they can be stored on a full disk.
+for the stamps that order new writes (`core/versioning/stamps.py`). Both only rise. They are rows of
+`META`, so they can be stored on a full disk.
 
 The floor rises in the same commit (`Companion`) whenever a key loses a stamp that no higher stamp
 replaces: when a dead key is garbage-collected, or a restore or a plain object overwrites it. So the
@@ -13,10 +13,10 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from dynamo.core.codec import are_all_stamped, stamps_in
-from dynamo.core.stamps import INSTANT_US_MAX, latest_instant
+from dynamo.core.encoding.codec import are_all_stamped, stamps_in
+from dynamo.core.versioning.stamps import INSTANT_US_MAX, latest_instant
 from dynamo.errors import StorageError
-from dynamo.storage.companions import ObjectChange, OnQueued
+from dynamo.storage.derived_tables import ObjectChange, OnQueued
 from dynamo.storage.engine import Engine, OnCommit, Operation, PutRow
 from dynamo.storage.tables import Table
 

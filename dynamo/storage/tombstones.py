@@ -23,8 +23,8 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from dynamo.core.chunks.heads import whole_bytes
-from dynamo.core.deaths import death_ms
-from dynamo.storage.companions import UNREAD, ObjectChange, OnQueued
+from dynamo.core.objects.dead_keys import death_ms
+from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, storage_key_of
 from dynamo.storage.tables import KeyRange, Table

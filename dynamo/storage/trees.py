@@ -17,7 +17,7 @@ from dynamo.core.ids import Bucket
 from dynamo.core.merkle import HashTree, leaves_of, position_of
 from dynamo.errors import Corrupted
 from dynamo.storage.bucket_ns import BucketNs
-from dynamo.storage.companions import ObjectChange, OnQueued
+from dynamo.storage.derived_tables import ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix
 from dynamo.storage.tables import Table

@@ -18,7 +18,7 @@ import click
 from click.core import ParameterSource
 
 from dynamo.credentials import PASSWORD_VARIABLE, CredentialOptions
-from dynamo.local_clusters import node_urls, running_cluster, running_clusters
+from dynamo.local.discovery import node_urls, running_cluster, running_clusters
 
 NODES_VARIABLE = "DYNAMO_NODES"
 """The environment variable with the default for `--node`."""
@@ -221,7 +221,7 @@ def _store_credential(ctx: click.Context, param: click.Parameter, given: str | P
     if param.name != "ca_file" and kept.keys() & {"user", "login_file"}:
         raise click.UsageError("give only one of --user, --login-file and --config")
     if param.name == "config":
-        from dynamo.local_admin import local_admin_of
+        from dynamo.local.admin_login import local_admin_of
 
         ctx.meta[_LOCAL_URL], kept["login_file"] = local_admin_of(Path(given))
         return

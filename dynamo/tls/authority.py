@@ -20,7 +20,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from dynamo.core.ids import is_node_id, process_id
 from dynamo.errors import ConfigError
-from dynamo.process.private_files import DIRECTORY_MODE, write_whole
+from dynamo.files.private_files import DIRECTORY_MODE, write_whole
 from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri
 
 CA_KEY_FILE: Final = "ca.key"

@@ -12,9 +12,9 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final
 
-from dynamo.config import NodeConfig
-from dynamo.core.metrics import Gauge, Metric
+from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import ConfigError
+from dynamo.settings.schema import NodeConfig
 from dynamo.tls.contexts import RENEW, TlsContexts, files_of, read_contexts
 from dynamo.tls.names import node_uri
 

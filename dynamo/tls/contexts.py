@@ -11,8 +11,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from dynamo.config import NodeConfig
 from dynamo.errors import ConfigError
+from dynamo.settings.schema import NodeConfig
 from dynamo.tls.names import CA_FILE, NODE_FILE, uri_in
 
 RENEW: Final = "`dynamo cert create` makes and renews certificates"

@@ -21,10 +21,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from dynamo.client.client import Client
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import COMMAND
-from dynamo.settings import Settings
+from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.settings.toml_files import Settings
 from tests.benchmarks.figures import memory_mb, tell
 from tests.benchmarks.move import Foreground
 from tests.benchmarks.stores import empty, preload

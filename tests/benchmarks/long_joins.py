@@ -10,18 +10,18 @@ from itertools import pairwise
 from time import thread_time
 from types import SimpleNamespace
 
-from dynamo.commands.transfer.spooled import spooled
+from dynamo.commands.transfer.collection_spool import spooled
 from dynamo.core.chunks.chunk import decode_chunk, id_of
-from dynamo.core.chunks.forest import Forest, Unfinished
 from dynamo.core.chunks.heads import roots_in
-from dynamo.core.codec import encode_value
+from dynamo.core.chunks.workspace import Forest, Unfinished
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.operations import AddScores, Delete, Ranks, Trim, Update
 from dynamo.core.datatypes.updates import Moment, state_after_update
 from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Dot
-from dynamo.core.siblings import EMPTY
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.serve import GARBAGE_OBJECTS_MIN
 from dynamo.storage.chunks.key_chunks import SLICE_CHUNKS
 from tests.benchmarks.figures import tell

@@ -36,16 +36,16 @@ from statistics import quantiles
 from chaos.simulation.loop import simulate
 from dynamo.bench.report import interpreter
 from dynamo.client.client import Client
-from dynamo.config import ClusterConfig, NodeConfig
-from dynamo.core.backups import window_s
+from dynamo.core.cluster.backups import window_s
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import COMMAND
 from dynamo.node.pacing import Pacer
-from dynamo.node.sync.copy_budget import BUSY_PAGE_BYTES_MAX
-from dynamo.node.sync.state_puller import UNIT_BYTES
+from dynamo.node.streaming.copy_budget import BUSY_PAGE_BYTES_MAX
+from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.node.tasks import Tasks
-from dynamo.settings import Settings
+from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.settings.toml_files import Settings
 from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import eventually, free_base_port
 

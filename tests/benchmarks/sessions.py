@@ -13,8 +13,8 @@ import sys
 from collections import Counter
 
 from chaos.simulation.world import Options
-from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.nemesis import LINKS, Nemesis, Troubles
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.visitors import LONG_S, Visitors, Visits

@@ -13,8 +13,8 @@ from contextlib import ExitStack, asynccontextmanager
 import lmdb
 
 from dynamo.client.client import Client
-from dynamo.core.deaths import death_ms
 from dynamo.core.merkle import hash_halves, position_of
+from dynamo.core.objects.dead_keys import death_ms
 from dynamo.storage.hints.hint_format import HintRow, hint_storage_key, replacing
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, unseal
 from dynamo.storage.tables import Table

@@ -18,13 +18,13 @@ import pytest
 from dynamo.client.client import Client
 from dynamo.client.reports import members_of
 from dynamo.client.values import Context
-from dynamo.config import ClusterConfig, NodeConfig
-from dynamo.core.codec import encode_context
+from dynamo.core.encoding.codec import encode_context
 from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import COMMAND, NodeProcess
-from dynamo.settings import Settings
+from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.settings.toml_files import Settings
 from tests.cluster.harness import eventually, free_base_port
 from tests.planted.process import command_of
 

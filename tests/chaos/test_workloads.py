@@ -19,10 +19,10 @@ from chaos.workloads.deletes import Deletes
 from chaos.workloads.elements import cart_outcome, set_outcome
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import LocalCluster
-from dynamo.settings import Settings
+from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.settings.toml_files import Settings
 from tests.cluster.harness import free_base_port
 
 pytestmark = pytest.mark.cluster

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.local.cluster import LocalCluster
-from dynamo.settings import Settings
+from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.settings.toml_files import Settings
 from tests.cluster.harness import eventually, free_base_port
 from tests.cluster.witnesses import CLIENTS, Witnesses
 from tests.search import sized

@@ -17,7 +17,7 @@ from dynamo.client.listing import NameStream
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
 from dynamo.local.node_process import NodeProcess
-from dynamo.settings import Settings, write
+from dynamo.settings.toml_files import Settings, write
 from tests.cluster.harness import Command, dynamo, free_base_port
 from tests.search import sized
 

@@ -15,13 +15,13 @@ import pytest
 
 from dynamo.client.client import Client
 from dynamo.client.reports import members_of
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import Address, NodeId
 from dynamo.core.receipts import decode_receipt
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import ProcessState
-from dynamo.settings import Settings, load
+from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.settings.toml_files import Settings, load
 from tests.cluster.harness import eventually, free_base_port, is_alive
 from tests.conformance.replay import ask
 

@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.config import NodeConfig
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
+from dynamo.settings.schema import NodeConfig
 from tests.cluster.harness import eventually, free_base_port
 
 pytestmark = pytest.mark.cluster

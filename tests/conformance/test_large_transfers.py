@@ -7,10 +7,10 @@ from unittest.mock import patch
 
 import pytest
 
+from dynamo.commands.transfer.collection_spool import SpooledCollection
 from dynamo.commands.transfer.instants import instant_s
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer
-from dynamo.commands.transfer.spooled import SpooledCollection
-from dynamo.core.chunks.forest import Forest
+from dynamo.core.chunks.workspace import Forest
 from dynamo.core.datatypes.members import selector
 from dynamo.core.ids import Dot
 from tests.conformance.redis.real_server import needs_redis

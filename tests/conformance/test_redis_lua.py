@@ -11,7 +11,7 @@ import pytest
 
 from dynamo.core.commands.replies import Failure, encode
 from dynamo.core.datatypes.operations import Script
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 from dynamo.lua.sandbox import Sandbox
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.search import SEARCH, sized

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from dynamo.core.chunks import forest
+from dynamo.core.chunks import workspace
 from dynamo.core.datatypes import bulk
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.search import SEARCH, sized
@@ -201,9 +201,9 @@ async def replies(talk, batch):
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-@pytest.mark.parametrize("leaf_bytes", [forest.LEAF_BYTES, 32])
+@pytest.mark.parametrize("leaf_bytes", [workspace.LEAF_BYTES, 32])
 async def test_replies_are_those_of_redis(tmp_path, monkeypatch, protocol, leaf_bytes):
-    monkeypatch.setattr(forest, "LEAF_BYTES", leaf_bytes)
+    monkeypatch.setattr(workspace, "LEAF_BYTES", leaf_bytes)
     monkeypatch.setattr(bulk, "AT_ONCE_MAX", 1 if protocol == 3 else bulk.AT_ONCE_MAX)
     with redis_server(tmp_path) as port:
         async with front_end() as at, connected(port) as redis:

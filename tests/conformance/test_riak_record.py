@@ -14,7 +14,7 @@ import pytest
 
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
-from dynamo.settings import load_shared
+from dynamo.settings.toml_files import load_shared
 from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.conformance.record import exchanges
 from tests.conformance.replay import Differing, Replay, ask

@@ -15,7 +15,7 @@ import pytest
 from dynamo import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
-from dynamo.settings import load_shared
+from dynamo.settings.toml_files import load_shared
 from tests.cluster.harness import free_base_port
 from tests.conformance.unharmed import require_unharmed
 from tests.search import SEARCH, sized

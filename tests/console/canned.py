@@ -4,13 +4,13 @@ import math
 
 import msgspec
 
-from dynamo.core.moves.report import Majority, Move, MoveStatus, Wait
+from dynamo.core.rebalancing.report import Majority, Move, MoveStatus, Wait
 from dynamo.core.reports.history import Event, History, Step
-from dynamo.core.reports.holdings import KeptHints
+from dynamo.core.reports.local_copies import KeptHints
+from dynamo.core.reports.node_health import Latencies, Moving
 from dynamo.core.reports.partitions import Partitions
 from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus, SlowKey
 from dynamo.core.reports.verdict import Health, judge
-from dynamo.core.reports.vitals import Latencies, Moving
 from tests.unit.core.reports.situations import NOW_MS, replicas_of, situation
 
 STEP_MS = 30_000

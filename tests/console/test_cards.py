@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import fields, replace
 from playwright.async_api import expect
 
-from dynamo.core.reports.evidence import Finding, Tone
+from dynamo.core.reports.health_summary import Finding, Tone
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones, WaitingKeys

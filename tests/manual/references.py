@@ -16,9 +16,9 @@ import click
 from chaos.cli import main as lab
 from chaos.faults.kinds import KINDS
 from dynamo.cli import _HELP_SECTIONS, main
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.credentials import read_login
 from dynamo.local.cluster import LocalCluster
+from dynamo.settings.schema import ClusterConfig, NodeConfig
 from tests.cluster.harness import free_base_port
 
 DOCS = Path(__file__).parents[2] / "docs"

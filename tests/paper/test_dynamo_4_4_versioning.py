@@ -6,7 +6,7 @@ The paper's vector clocks are lists of (node, counter); here these are a state's
 import pytest
 
 from dynamo.core.ids import Actor
-from dynamo.core.siblings import EMPTY, Context, Siblings
+from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
 
 SX, SY, SZ = (Actor(name.ljust(8, b"-")) for name in (b"Sx", b"Sy", b"Sz"))
 

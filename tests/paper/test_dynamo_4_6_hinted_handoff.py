@@ -13,16 +13,16 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World, until
-from dynamo.config import NodeConfig
 from dynamo.core.cluster.ring import ring_of
 from dynamo.core.ids import NodeId, encode_key
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
+from dynamo.settings.schema import NodeConfig
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, hints, holders
 from tests.simulation.support.scenario import in_world
-from tests.unit.core.moves.clusters import born
+from tests.unit.core.rebalancing.clusters import born
 
 pytestmark = pytest.mark.simulation
 

@@ -12,8 +12,8 @@ import pytest
 from dynamo.core.cluster.placement import Seat, SeatState, decode_placement
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.cluster.token_ring import placement_of_tokens
-from dynamo.core.moves.transitions import begin_rebalance
-from tests.unit.core.moves.clusters import born, finished
+from dynamo.core.rebalancing.transitions import begin_rebalance
+from tests.unit.core.rebalancing.clusters import born, finished
 from tests.unit.node.replicas import record
 
 A, B, C, D, E, F, G = NODES = "ABCDEFG"

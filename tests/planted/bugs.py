@@ -16,16 +16,17 @@ from typing import Any, Final
 
 from msgspec import structs
 
-from dynamo.core import conflicts
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.cluster.facts import Fact, FactRegistry
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import decode_value
-from dynamo.core.deaths import is_dead
+from dynamo.core.encoding.codec import decode_value
 from dynamo.core.ids import ACTOR_BYTES, NodeId
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.siblings import EMPTY, Context, ShortContext, Siblings
+from dynamo.core.objects import conflicts
+from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.versioning.siblings import EMPTY, Context, ShortContext, Siblings
 from dynamo.errors import QuorumError
+from dynamo.node.anti_entropy import comparison
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
@@ -41,7 +42,6 @@ from dynamo.node.requests.writes.context_expansion import ContextExpander
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stores.stores import Stores
-from dynamo.node.sync import comparison
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import OnCommit

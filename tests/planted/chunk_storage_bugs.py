@@ -2,8 +2,8 @@
 
 from dynamo.core.chunks import heads
 from dynamo.core.chunks.heads import roots_in
-from dynamo.core.codec import decode_siblings
-from dynamo.core.siblings import Siblings
+from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.node.extensions.chunks import answers
 from dynamo.storage.chunks import store
 from dynamo.storage.chunks.cache import ChunkCache

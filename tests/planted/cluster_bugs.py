@@ -12,11 +12,12 @@ from typing import Any, Final
 from zlib import crc32
 
 from dynamo.api.objects import Objects
-from dynamo.core import conflicts
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Siblings
-from dynamo.core.tally import QuorumVerdict, ReadTally
+from dynamo.core.objects import conflicts
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import ConditionFailed
+from dynamo.node.anti_entropy.comparison import TreeAnswers
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
@@ -24,7 +25,6 @@ from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.node.requests.writes import write_batches
 from dynamo.node.requests.writes.version_generator import PutChange
 from dynamo.node.requests.writes.write import Write
-from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING
 from dynamo.storage import objects

@@ -6,10 +6,10 @@ from dataclasses import replace
 from dynamo.api.bulk import BulkRequests
 from dynamo.api.objects import Objects
 from dynamo.client.requests import ClientRequest
-from dynamo.core import consistent
-from dynamo.core.codec import version_of
+from dynamo.core import consistent_buckets
+from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.updates import UpdateOutcome
-from dynamo.core.features import Feature
+from dynamo.core.encoding.codec import version_of
 from dynamo.core.ids import Dot
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.extensions.coverage import dump_restorer
@@ -18,7 +18,7 @@ from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.requests.writes.forwarder import WriteForwarder
 from tests.planted.replacing import replaced
 
-_KeyInOrder = consistent._KeyInOrder
+_KeyInOrder = consistent_buckets._KeyInOrder
 
 # -- a retry meets its own write -------------------------------------------------------------------
 

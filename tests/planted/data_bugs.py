@@ -3,14 +3,14 @@
 from contextlib import contextmanager
 from dataclasses import replace
 
-from dynamo.core import quorum_requirements
-from dynamo.core.codec import decode_siblings, decode_value, encode_siblings, encode_value
-from dynamo.core.siblings import Siblings
+from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_siblings, encode_value
+from dynamo.core.quorums import requirements
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.node.calls import DONE
 from dynamo.node.extensions.coverage.scans import Coverage
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.requests.reads.read_batches import ReadBatches
-from dynamo.node.sync.orphans import Orphans
+from dynamo.node.streaming.orphans import Orphans
 from dynamo.storage.disk.log import log_files, logged_store
 from dynamo.storage.disk.log.checkpoint import Checkpoint
 from dynamo.storage.disk.log.frames import BLOCK_BYTES
@@ -21,7 +21,7 @@ from tests.planted.replacing import replaced
 @contextmanager
 def joint_quorum_counts_the_union():
     """While a partition moves, any R or W nodes of both sets together are enough."""
-    with replaced(quorum_requirements, "_counted", lambda _: lambda *_, **__: []):
+    with replaced(requirements, "_counted", lambda _: lambda *_, **__: []):
         yield
 
 

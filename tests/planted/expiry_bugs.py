@@ -4,13 +4,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
-from dynamo.core import conflicts, touches, views
-from dynamo.core.codec import decode_value, encode_value
 from dynamo.core.datatypes.merging import incarnations
-from dynamo.core.expiry import NEVER_MS, expired_dots
+from dynamo.core.encoding.codec import decode_value, encode_value
+from dynamo.core.expiry.expiry_times import NEVER_MS, expired_dots
+from dynamo.core.objects import conflicts, touches, views
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.tombstones.answers import TombstoneAnswers
-from dynamo.node.tombstones.expired import ExpiredKeyCollector
+from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
 from dynamo.storage.tombstones import TombstoneStore
 from tests.planted.replacing import replaced
 

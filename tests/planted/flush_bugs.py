@@ -1,12 +1,12 @@
-"""Ways to flush that look right. Each leaves out a step of `core/generations.py`."""
+"""Ways to flush that look right. Each leaves out a step of `core/objects/generations.py`."""
 
 import asyncio
 
-from dynamo.core.generations import Generations
-from dynamo.node.extensions.generations import quorum
-from dynamo.node.extensions.generations.flusher import Flusher
-from dynamo.node.extensions.generations.guard import GenerationGuard
-from dynamo.node.extensions.generations.sweeper import GenerationSweeper
+from dynamo.core.objects.generations import Generations
+from dynamo.node.extensions.flush import quorum
+from dynamo.node.extensions.flush.flusher import Flusher
+from dynamo.node.extensions.flush.guard import GenerationGuard
+from dynamo.node.extensions.flush.sweeper import GenerationSweeper
 from dynamo.node.requests import batcher
 from tests.planted.replacing import replaced
 

@@ -3,7 +3,7 @@
 from dynamo.api import operations, pops
 from dynamo.core.datatypes.lists import ListEditor
 from dynamo.core.datatypes.operations import Pop
-from dynamo.node.extensions.waiting.wait_queues import WaitQueues
+from dynamo.node.extensions.blocking_pops.wait_queues import WaitQueues
 from tests.planted.replacing import replaced
 
 

@@ -4,8 +4,8 @@ import contextlib
 
 from dynamo.core.cluster.facts import PLACEMENT
 from dynamo.core.cluster.placement import decode_placement
-from dynamo.core.moves.agreement import Promises
-from dynamo.core.moves.survey import Survey
+from dynamo.core.rebalancing.move_progress import Survey
+from dynamo.core.rebalancing.paxos import Promises
 from dynamo.errors import PlacementAhead, PlacementPassed
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.peers.epochs import Epochs
@@ -15,7 +15,7 @@ from dynamo.node.requests.phases import Writing
 from dynamo.node.requests.reads import read as reads
 from dynamo.node.requests.writes import write as writes
 from dynamo.node.requests.writes.writer import Writer
-from dynamo.node.sync.new_replicas import IncomingMoves
+from dynamo.node.streaming.new_replicas import IncomingMoves
 from dynamo.storage.hints.hints import HintStore
 from tests.planted.replacing import replaced
 

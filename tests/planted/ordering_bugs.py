@@ -5,14 +5,20 @@ from contextlib import contextmanager
 
 from msgspec.structs import replace
 
-from dynamo.core import expiry
 from dynamo.core.datatypes import updates
-from dynamo.core.siblings import EMPTY
-from dynamo.core.stamps import OrderPosition, cluster_of, instant_of, term_ballot, term_of
-from dynamo.node.extensions.ordering.acceptor import Acceptor
-from dynamo.node.extensions.ordering.modes import UpdateMode, UpdateModes
-from dynamo.node.extensions.ordering.terms import Term, Terms
-from dynamo.node.extensions.updates import ordered
+from dynamo.core.expiry import expiry_times
+from dynamo.core.versioning.siblings import EMPTY
+from dynamo.core.versioning.stamps import (
+    OrderPosition,
+    cluster_of,
+    instant_of,
+    term_ballot,
+    term_of,
+)
+from dynamo.node.extensions.paxos.acceptor import Acceptor
+from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModes
+from dynamo.node.extensions.paxos.terms import Term, Terms
+from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.extensions.updates.groups import UpdateGroups
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.stores.stores import Stores
@@ -53,7 +59,7 @@ def set_ignores_own_copy():
     def stamping(right, it, key_request, found):
         return right(it, key_request, found if key_request.attempt.term else key_request.state)
 
-    return _instead(ordered, "stamping", stamping)
+    return _instead(paxos_steps, "stamping", stamping)
 
 
 def update_takes_a_new_root():
@@ -107,7 +113,7 @@ def replaced_record_counts():
 
 def no_write_back():
     """An update that changes nothing answers from a state that only a minority may hold."""
-    return _always(ordered, "_is_agreed", True)
+    return _always(paxos_steps, "_is_agreed", True)
 
 
 def no_restamp():
@@ -256,12 +262,12 @@ def updates_merge():
 
 def stamps_outrank_merging_writes():
     """No stamp is the lowest stamp."""
-    return _instead(expiry, "winning_stamps", lambda _, found: {max(found)})
+    return _instead(expiry_times, "winning_stamps", lambda _, found: {max(found)})
 
 
 def absorbs_from_a_minority():
     """A stamped write replaces a value without a stamp that only its own node holds."""
-    return _always(ordered, "_is_replicated", True)
+    return _always(paxos_steps, "_is_replicated", True)
 
 
 def claims_without_a_term():

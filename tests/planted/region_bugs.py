@@ -4,14 +4,13 @@ from contextlib import ExitStack, contextmanager
 
 from msgspec.structs import replace
 
-from dynamo.core.actors import Minter
-from dynamo.core.deaths import death_ms, is_dead
+from dynamo.core.objects.dead_keys import death_ms, is_dead
 from dynamo.core.regions import changes
 from dynamo.core.regions.facts import NodeInnerActors, RegionFacts
 from dynamo.core.regions.region_config import Region, ShareStage
+from dynamo.core.versioning.actors import Minter
+from dynamo.node.extensions.regions.actor_renewal import ActorRenewer
 from dynamo.node.extensions.regions.local_region import LocalRegion
-from dynamo.node.extensions.regions.pauses import ActorRenewer
-from dynamo.node.extensions.regions.proof import SharedQuestions, SharedRounds
 from dynamo.node.extensions.regions.regions import RegionReplication
 from dynamo.node.extensions.regions.relay import TombstoneRelay
 from dynamo.node.extensions.regions.rollback_guard import RollbackGuard
@@ -19,7 +18,8 @@ from dynamo.node.extensions.regions.sending.anti_entropy import RegionAntiEntrop
 from dynamo.node.extensions.regions.sending.outbox import Outbox
 from dynamo.node.extensions.regions.sending.pieces import PieceTransfer
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.stores.watch import RemovalTracker
+from dynamo.node.extensions.regions.tombstone_collection import SharedQuestions, SharedRounds
+from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones import answers
 from dynamo.node.tombstones.answers import digest_of
 from dynamo.rpc.messages.regions import Obstacles

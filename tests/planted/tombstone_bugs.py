@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.stores.watch import RemovalTracker
+from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones import answers as tombstone_answers
 from dynamo.node.tombstones import rounds as tombstone_rounds
 from dynamo.node.tombstones.answers import TombstoneAnswers

@@ -1,9 +1,9 @@
 """Requests for one object through a node's API, for stories of conditions."""
 
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.codec import decode_context
-from dynamo.core.conditions import Condition
+from dynamo.core.encoding.codec import decode_context
 from dynamo.core.values import Value
+from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import ConditionFailed
 
 

@@ -10,17 +10,17 @@ import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, World, until
-from dynamo.config import ClusterConfig, NodeConfig
-from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import Actor, Bucket, Key, NodeId, encode_key
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.divergence import Divergence
-from dynamo.core.siblings import EMPTY, Context
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY, Context
 from dynamo.errors import BadRequest
 from dynamo.node.calls import Send, committed
 from dynamo.node.node import Node
-from dynamo.node.sync import orphans
+from dynamo.node.streaming import orphans
+from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries

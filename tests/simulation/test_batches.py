@@ -12,7 +12,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import Bucket, encode_key
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge, QuorumError
 from tests.simulation.support.asking import get, key_of, put, seen_in

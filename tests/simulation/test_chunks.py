@@ -10,16 +10,16 @@ from msgspec.structs import replace as replace_fields
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options, until
-from dynamo.config import ClusterConfig
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.datatypes import updates
 from dynamo.core.dumps.contents import DumpCursor, PageWanted, Selection
 from dynamo.core.dumps.tries import ChunkOrderCheck
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.moves.changes import Changes
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.errors import BadRequest, CodecError, NotReady
 from dynamo.node.extensions.chunks import dumps
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX
+from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.engine import DeleteRow
 from dynamo.storage.tables import Table
 from tests.planted import chunk_storage_bugs as bugs
@@ -224,7 +224,7 @@ def test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension():
 @pytest.mark.parametrize("slice_steps", [4000, 10**6], ids=["long join", "short join"])
 @pytest.mark.parametrize(("late", "left"), [("HDEL h f1", []), ("HSET h late v", ["late"])])
 def test_scrubbing_frees_what_a_sibling_has_deleted(monkeypatch, slice_steps, late, left):
-    monkeypatch.setattr("dynamo.core.chunks.forest.SLICE_STEPS", slice_steps)
+    monkeypatch.setattr("dynamo.core.chunks.workspace.SLICE_STEPS", slice_steps)
 
     @story()
     async def _(world):

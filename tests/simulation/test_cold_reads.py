@@ -8,7 +8,7 @@ import pytest
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from dynamo.storage.large_objects import LARGE_BYTES_MIN

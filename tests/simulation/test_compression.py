@@ -9,9 +9,9 @@ import pytest
 
 from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.world import Options, until
-from dynamo.core import codec
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.encoding import codec
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError

@@ -6,15 +6,15 @@ import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
-from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.core.conditions import ANY_TAG, ONLY_CREATES, Condition
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Update
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.values import Value
+from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
 from dynamo.errors import QuorumError, RequestError
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.one_object import bodies, context_in, if_match, read, remove, split, write
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.redis_clients import redis

@@ -9,19 +9,19 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.api.bulk import ObjectDelete, ObjectPut
-from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.core.codec import stamps_in
-from dynamo.core.conditions import ANY_TAG, ONLY_CREATES, Condition
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Update
 from dynamo.core.dumps.contents import PageGiven
+from dynamo.core.encoding.codec import stamps_in
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.moves.changes import Changes
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.core.regions.changes import Sharing
 from dynamo.core.values import Value
+from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
 from dynamo.errors import BadRequest, ConditionFailed, LevelTooLow, RequestError
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.one_object import bodies, context_in, if_match, read, remove, split, write
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.copies import held, holders, primaries

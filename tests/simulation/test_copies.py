@@ -8,7 +8,7 @@ import pytest
 from chaos.simulation.world import Options, World, until
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.ids import Key, NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.storage.disk.lineage import detached_lineage
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.scenario import in_world

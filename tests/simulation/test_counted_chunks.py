@@ -11,11 +11,11 @@ from dynamo.core.chunks.heads import roots_of
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add
 from dynamo.core.ids import Key
-from dynamo.core.moves.changes import Changes
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.core.values import Value
 from dynamo.node import pacing
-from dynamo.node.sync.state_puller import UNIT_BYTES
+from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.chunks import lasting_wrong_chunks

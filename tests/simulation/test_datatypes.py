@@ -10,11 +10,11 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, until
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.codec import decode_siblings, is_of_level_2
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Delete, Remove, SetText, Take, Update
+from dynamo.core.encoding.codec import decode_siblings, is_of_level_2
 from dynamo.core.ids import Bucket
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DeadlineExceeded, DynamoError, LevelTooLow, QuorumError, RequestError
 from dynamo.storage.hints.hints import HintStore
 from tests.planted import datatype_bugs as bugs

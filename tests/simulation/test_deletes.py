@@ -10,11 +10,11 @@ import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, World, until, with_slow_heartbeats
-from dynamo.config import ClusterConfig
 from dynamo.core.ids import Key, NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from dynamo.node import pacing
+from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.tables import Table
 from tests.search import sized
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in

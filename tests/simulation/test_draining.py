@@ -7,9 +7,9 @@ import pytest
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
-from dynamo.config import ClusterConfig
-from dynamo.core.moves.changes import Changes
-from dynamo.core.quorum import WriteQuorum
+from dynamo.core.quorums.quorum import WriteQuorum
+from dynamo.core.rebalancing.changes import Changes
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import Error, send

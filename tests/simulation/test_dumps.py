@@ -9,18 +9,18 @@ import pytest
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import Options, until
-from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.codec import decode_siblings
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
 from dynamo.core.dumps.contents import PageGiven, Selection
+from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Bucket, Key, decode_key, encode_key
-from dynamo.core.moves.changes import Changes
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, LevelTooLow, NotReady, QuorumError, RequestError
 from dynamo.node.extensions.coverage import dump_reader, scans
+from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.records import partition_prefix, storage_key_of
 from dynamo.storage.tables import Table
 from tests.search import sized

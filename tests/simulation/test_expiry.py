@@ -8,11 +8,11 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.world import Options, until
-from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import encode_key
-from dynamo.core.metrics import values_by_name
+from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
+from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.tables import Table
 from tests.planted import expiry_bugs
 from tests.simulation.support.asking import key_of

@@ -12,17 +12,17 @@ from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.dumps.contents import Selection
+from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_bucket
 from dynamo.core.queries.query import term_query
 from dynamo.core.queries.rows import name_in
-from dynamo.core.quorum import Conflicts, ReadQuorum
-from dynamo.core.session_tokens import SessionState
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
 from dynamo.node.extensions.coverage import key_counter, scans
-from dynamo.node.extensions.generations import flusher
+from dynamo.node.extensions.flush import flusher
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.sync.partition_copier import CopyCursor
+from dynamo.node.streaming.partition_copier import CopyCursor
 from dynamo.storage.tables import Table
 from tests.planted import flush_bugs
 from tests.planted.replacing import replaced

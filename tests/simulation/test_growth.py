@@ -15,16 +15,16 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World, until
 from dynamo.api.api import Api
-from dynamo.config import NodeConfig
 from dynamo.core.cluster.placement import decode_placement
-from dynamo.core.codec import decode_siblings
+from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Bucket, NodeId
-from dynamo.core.moves.changes import Changes
-from dynamo.core.moves.waves import WAVE_COPIES_MIN
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.siblings import Siblings
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.waves import WAVE_COPIES_MIN
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest
 from dynamo.node.placement import move_driver
+from dynamo.settings.schema import NodeConfig
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
 from tests.simulation.support.history import History

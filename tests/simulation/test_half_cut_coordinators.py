@@ -7,7 +7,7 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import WriteQuorum
+from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.errors import QuorumError
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import holders, primaries

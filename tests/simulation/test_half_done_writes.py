@@ -8,7 +8,7 @@ import pytest
 from chaos.simulation.world import Options
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DeadlineExceeded, NotReady, PeerLost, PlacementPassed, QuorumError
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.rpc.messages.replicas import ReplicaPut

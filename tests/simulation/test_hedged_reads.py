@@ -7,11 +7,11 @@ import pytest
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
-from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import encode_key
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.siblings import EMPTY
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.node.calls import committed
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries

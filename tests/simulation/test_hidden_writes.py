@@ -8,11 +8,11 @@ import pytest
 
 from chaos.simulation.world import Options, until
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.conditions import ANY_TAG, ONLY_CREATES, Condition
+from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.reports.hidden_writes import BUCKETS_MAX
-from dynamo.core.session_tokens import SessionState
 from dynamo.core.values import Value
+from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
 from tests.simulation.one_object import if_match, read, remove, write
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.scenario import in_world

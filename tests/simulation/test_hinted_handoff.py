@@ -10,16 +10,16 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World, until
 from dynamo.api.api import Api
-from dynamo.config import NodeConfig
-from dynamo.core.codec import decode_siblings
-from dynamo.core.deaths import is_dead
+from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key, NodeId, encode_key
-from dynamo.core.metrics import values_by_name
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import BadRequest, QuorumError
 from dynamo.node.repair.hint_expiry import FULLNESS_MAX
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.rpc.server import Respond
+from dynamo.settings.schema import NodeConfig
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import (
     held,

@@ -8,18 +8,18 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import Options, World, until
-from dynamo.config import ClusterConfig
 from dynamo.core.buckets.property_registry import REGISTRY_BYTES_MAX
 from dynamo.core.cluster.facts import PIECE_BYTES_MAX, Fact, encode_fact
 from dynamo.core.cluster.membership import INCARNATION_HEARD_MAX
 from dynamo.core.cluster.placement import NAME
 from dynamo.core.ids import Address, Bucket, NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest, NotReady, Overloaded
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import WriteResult
 from dynamo.rpc.messages.membership import GossipExchange, GossipFacts
+from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.memory_engine import Fault
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints

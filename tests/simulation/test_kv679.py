@@ -12,9 +12,9 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.world import Options, World, until, with_slow_heartbeats
-from dynamo.config import ClusterConfig
 from dynamo.core.ids import Key, NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, holders, primaries
 from tests.simulation.support.scenario import in_world

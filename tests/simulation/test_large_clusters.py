@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from chaos.simulation.world import Options, until
-from dynamo.core.moves.changes import Changes
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.rebalancing.changes import Changes
 from tests.search import sized
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.reshaping import changed

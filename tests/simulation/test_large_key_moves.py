@@ -8,7 +8,7 @@ import pytest
 from chaos.simulation.links import Bottleneck, Cut
 from chaos.simulation.world import Options, until, with_slow_heartbeats
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.moves.changes import Changes
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.storage.tables import Table
 from tests.simulation.support.chunks import lasting_wrong_chunks, small_chunks
 from tests.simulation.support.copies import primaries

@@ -7,8 +7,8 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options
-from dynamo.core.conflicts import visible_values
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from tests.simulation.support.asking import get, key_of
 from tests.simulation.support.copies import held, primaries

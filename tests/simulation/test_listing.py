@@ -9,12 +9,12 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World, until
-from dynamo.config import NodeConfig
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, NodeId, encode_key
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from dynamo.node.extensions.coverage import scans
 from dynamo.node.node import Node
+from dynamo.settings.schema import NodeConfig
 from dynamo.storage.records import storage_key_of
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in

@@ -11,11 +11,11 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.world import Options, World, until
-from dynamo.config import ClusterConfig
-from dynamo.core import siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.siblings import Context, ShortContext
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.versioning import siblings
+from dynamo.core.versioning.siblings import Context, ShortContext
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries, unsettled
 from tests.simulation.support.scenario import in_world

@@ -6,9 +6,9 @@ import pytest
 
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
-from dynamo.core.chunks import forest
+from dynamo.core.chunks import workspace
 from dynamo.core.datatypes.members import rewrite
-from dynamo.core.metrics import values_by_name
+from dynamo.core.support.metrics import values_by_name
 from dynamo.node.extensions.chunks import copier
 from dynamo.resp.commands.command import TIMEOUT_S
 from tests.simulation.support.chunks import wrong_chunks
@@ -36,8 +36,8 @@ def adding(numbers):
     ids=["delete and add", "delete and remove", "long split"],
 )
 def test_every_node_shows_the_join_and_no_chunk_of_it_is_left_over(monkeypatch, one, other, left):
-    monkeypatch.setattr(forest, "LEAF_BYTES", 128)
-    monkeypatch.setattr(forest, "SLICE_STEPS", 500)
+    monkeypatch.setattr(workspace, "LEAF_BYTES", 128)
+    monkeypatch.setattr(workspace, "SLICE_STEPS", 500)
     monkeypatch.setattr(rewrite, "_BATCHES_PER_FLUSH", 2)
 
     @story(Options(nodes=4))
@@ -65,7 +65,7 @@ def test_every_node_shows_the_join_and_no_chunk_of_it_is_left_over(monkeypatch, 
 
 
 def test_a_write_waits_for_chunks_that_take_longer_than_one_message_may(monkeypatch):
-    monkeypatch.setattr(forest, "LEAF_BYTES", 128)
+    monkeypatch.setattr(workspace, "LEAF_BYTES", 128)
     monkeypatch.setattr(copier, "PAGE_BYTES_MAX", 1024)
 
     @story(Options(nodes=3, commit_s=(0.05, 0.05)))
@@ -79,9 +79,9 @@ def test_a_write_waits_for_chunks_that_take_longer_than_one_message_may(monkeypa
 
 @pytest.mark.parametrize("properties", [{}, {"r": 1, "w": 1, "dw": 1}], ids=["strict", "merging"])
 def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypatch, properties):
-    monkeypatch.setattr(forest, "LEAF_BYTES", 256)
+    monkeypatch.setattr(workspace, "LEAF_BYTES", 256)
     monkeypatch.setattr(rewrite, "BATCH_MEMBERS", 2)
-    made_in_a_turn, make = [0], forest.Forest.make
+    made_in_a_turn, make = [0], workspace.Forest.make
 
     def counted(*arguments):
         if not made_in_a_turn[-1]:
@@ -89,7 +89,7 @@ def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypa
         made_in_a_turn[-1] += 1
         return make(*arguments)
 
-    monkeypatch.setattr(forest.Forest, "make", counted)
+    monkeypatch.setattr(workspace.Forest, "make", counted)
 
     @story(Options(nodes=3))
     async def _(world, first, second, third):

@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, until
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import primaries

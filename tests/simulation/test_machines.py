@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.world import Options, until
-from dynamo.core.moves.changes import Changes
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.errors import BadRequest, LevelTooLow, Overloaded, QuorumError
 from dynamo.node.placement.plans import PLANNING_MAX
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in

@@ -10,8 +10,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from chaos.simulation.world import Options, World
 from dynamo.api.api import Api
 from dynamo.core.ids import Bucket, Key
-from dynamo.core.metrics import Histogram, values_by_name
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.support.metrics import Histogram, values_by_name
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 from dynamo.http.resources.metrics import MetricsHandler

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.world import Options, until
-from dynamo.config import ClusterConfig
 from dynamo.core.cluster.lineage import ID_BYTES
-from dynamo.core.moves.changes import Changes
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.errors import DynamoError, QuorumError, StorageError
+from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.disk.lineage import detached_lineage
 from tests.planted import move_bugs
 from tests.simulation.support.accidents import restore, shut_out, snapshot_of

@@ -11,9 +11,9 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World
-from dynamo.core.codec import CONTEXT_ACTORS_MAX
+from dynamo.core.encoding.codec import CONTEXT_ACTORS_MAX
 from dynamo.core.ids import Actor, Key, NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from tests.planted import bugs as planted
 from tests.planted import ordering_bugs, query_bugs, script_bugs

@@ -13,12 +13,12 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.core.cluster.placement import first_placement
-from dynamo.core.moves import transitions
-from dynamo.core.moves.changes import Changes
-from dynamo.core.moves.due import due_placement
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.rebalancing import transitions
+from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.next_placement import due_placement
 from dynamo.errors import DynamoError
-from dynamo.node import elasticity
+from dynamo.node.assembly import rebalancing
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.placement.move_driver import MoveDriver
 from tests.planted import move_bugs
@@ -55,7 +55,7 @@ def goes_wrong(story):
         return first_placement(members, [OLD] * partitions)
 
     with (
-        replaced(elasticity, "found_cluster", lambda _: founded),
+        replaced(rebalancing, "found_cluster", lambda _: founded),
         replaced(MoveDriver, "_propose_due_placement", lambda _: nothing),
     ):
         return in_world(1, EIGHT, scenario)

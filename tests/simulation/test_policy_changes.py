@@ -6,10 +6,10 @@ import pytest
 
 from chaos.simulation.world import Options, until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.node.calls import committed
 from tests.simulation import swarm
 from tests.simulation.support.copies import holders, primaries

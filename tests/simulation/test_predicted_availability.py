@@ -17,7 +17,7 @@ from chaos.checkers.recordings.recording import Placement
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import RequestError
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.scenario import in_world

@@ -16,7 +16,7 @@ from chaos.checkers.predictions.staleness import (
 )
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.scenario import in_world

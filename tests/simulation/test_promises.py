@@ -8,17 +8,17 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
-from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.core.codec import stamps_in
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
 from dynamo.core.dumps.contents import DumpCursor, PageWanted, Selection
+from dynamo.core.encoding.codec import stamps_in
 from dynamo.core.ids import Key
-from dynamo.core.stamps import latest_instant
 from dynamo.core.values import Value
+from dynamo.core.versioning.stamps import latest_instant
 from dynamo.errors import NotReady
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import held, holders, primaries
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world

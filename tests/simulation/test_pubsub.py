@@ -6,7 +6,7 @@ import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
-from dynamo.core.metrics import values_by_name
+from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import call
 from dynamo.node.extensions.pubsub import feed

@@ -8,12 +8,12 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World, until
-from dynamo.core.codec import clock_of, encode_siblings
+from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import ACTOR_BYTES, Actor, Key, NodeId, encode_key
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome, QuorumTrace, Receipt, decode_receipt, version_tag
-from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, QuorumError
 from dynamo.node.node import Node
 from dynamo.node.requests.tracing import Trace

@@ -9,11 +9,11 @@ from chaos.simulation.world import Options, until
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.node import pacing
 from dynamo.node.calls import committed
-from dynamo.node.extensions.generations import sweeper
-from dynamo.node.sync import partition_copier, partition_pages
-from dynamo.node.sync.state_puller import UNIT_BYTES
+from dynamo.node.extensions.flush import sweeper
+from dynamo.node.streaming import partition_copier, partition_inventory
+from dynamo.node.streaming.state_puller import UNIT_BYTES
+from dynamo.rpc.messages.anti_entropy import ReadStates
 from dynamo.rpc.messages.replicas import ReplicaPut, ReplicaPuts
-from dynamo.rpc.messages.sync import ReadStates
 from dynamo.storage.tables import Table
 from tests.simulation.support.copies import unsettled
 from tests.simulation.support.scenario import in_world
@@ -138,7 +138,7 @@ def test_a_record_that_is_damaged_at_one_source_comes_from_the_other():
 @pytest.mark.usefixtures("overloaded")
 def test_anti_entropy_also_waits_while_a_refill_compares_large_partitions(monkeypatch):
     monkeypatch.setattr(partition_copier, "root_of", lambda *_: 0)  # roots differ beside writes
-    for module in (partition_pages, partition_copier):
+    for module in (partition_inventory, partition_copier):
         monkeypatch.setattr(module, "PAGE_KEYS_MAX", 1)
 
     async def scenario(world):

@@ -8,7 +8,7 @@ import pytest
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome
 from dynamo.errors import DeadlineExceeded, QuorumError
 from dynamo.node.requests.observers import NOTABLE_PER_S_MAX, SAMPLE_EVERY

@@ -5,16 +5,16 @@ import pytest
 from chaos.simulation.world import Options, World, until
 from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.membership import MemberState
-from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Actor, NodeId, encode_key
-from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, NotReady, PeerError, StartupError
 from dynamo.node.calls import call
 from dynamo.node.node import Node
+from dynamo.rpc.messages.anti_entropy import ReadStates
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import ReplicaPut
-from dynamo.rpc.messages.sync import ReadStates
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world
 

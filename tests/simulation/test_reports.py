@@ -10,9 +10,9 @@ from chaos.simulation.world import Options, until
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.core.codec import decode_context
+from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.history import STEPS
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError

@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.world import Options, until
 from dynamo.core.ids import encode_key
-from dynamo.core.quorum import Conflicts, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, WriteQuorum
 from dynamo.core.receipts import Outcome, decode_receipt
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError

@@ -6,7 +6,7 @@ from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import Options, World, until
 from dynamo.core.ids import Key, NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError, QuorumError
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, holders, primaries, unsettled

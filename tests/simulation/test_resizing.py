@@ -9,14 +9,14 @@ from functools import partial
 import pytest
 
 from chaos.simulation.world import Options, until
-from dynamo.config import ClusterConfig
-from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, encode_key
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.siblings import EMPTY
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.calls import committed
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.scenario import in_world

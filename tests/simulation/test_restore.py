@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.world import Options, until
-from dynamo.config import ClusterConfig
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import BUCKET, delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders
 from tests.simulation.support.restoring import backed_up, put_back

@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.world import Options
-from dynamo.config import ClusterConfig
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.dumps.contents import PageGiven
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.restoring import dumped
 from tests.simulation.support.scenario import in_world

@@ -6,7 +6,7 @@ import pytest
 
 from chaos.simulation.world import Options, until
 from dynamo.core.cluster.lineage import ID_BYTES
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.storage.disk.lineage import detached_lineage
 from tests.simulation.support.accidents import shut_out
 from tests.simulation.support.asking import get, key_of, put, seen_in

@@ -8,7 +8,7 @@ import pytest
 
 from chaos.simulation.world import Options, World, until
 from dynamo.core.ids import Key, NodeId, encode_key
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.records import storage_key_of

@@ -7,13 +7,13 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, until
-from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Remove, Update
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded
+from dynamo.settings.schema import ClusterConfig
 from tests.benchmarks.sessions import visit
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, primaries

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from chaos.simulation.world import Options, until
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.errors import StartupError
 from dynamo.serve import explain_wait
+from dynamo.settings.schema import ClusterConfig, NodeConfig
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation

@@ -11,7 +11,7 @@ from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.dumps.contents import PageGiven
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.quorum import Conflicts, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, WriteQuorum
 from tests.simulation.support.asking import put
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.support.restoring import dumped

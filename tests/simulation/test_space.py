@@ -9,7 +9,6 @@ import pytest
 from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
-from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
@@ -19,6 +18,7 @@ from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
 from dynamo.http.failures import reply_to
 from dynamo.node.extensions.space.evictor import Evictor
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import holders, primaries, wrong_ledgers
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world

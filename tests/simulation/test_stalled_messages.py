@@ -6,12 +6,12 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World
-from dynamo.core.codec import encode_siblings, encode_value
-from dynamo.core.conflicts import state_after_write
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Actor, NodeId, encode_key
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import EMPTY
+from dynamo.core.objects.conflicts import state_after_write
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.node.node import Node
 from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.planted.tombstone_bugs import takes_messages_however_old

@@ -8,7 +8,7 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, World
 from dynamo.api.databases import DATABASES
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import redis

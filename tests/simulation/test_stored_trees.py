@@ -8,7 +8,7 @@ import pytest
 
 from chaos.simulation.world import Options, until
 from dynamo.core.ids import Key
-from dynamo.core.quorum import WriteQuorum
+from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.storage.engine import TREES_PREFIX
 from dynamo.storage.records import after_prefix
 from dynamo.storage.tables import Table

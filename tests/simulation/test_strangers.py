@@ -7,9 +7,9 @@ import pytest
 
 from chaos.simulation.world import Options, until
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
-from dynamo.node import elasticity
+from dynamo.node.assembly import rebalancing
 from tests.planted.replacing import replaced
 from tests.simulation.support.accidents import other_cluster
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
@@ -50,7 +50,7 @@ def test_a_node_of_another_cluster_at_a_members_address_changes_nothing(same_ins
     def founded(right):
         return lambda *given: right(*given[:-1], 1 if same_instant else given[-1])
 
-    with replaced(elasticity, "found_cluster", founded):
+    with replaced(rebalancing, "found_cluster", founded):
         in_world(1, SMALL, scenario)
 
 

@@ -13,8 +13,8 @@ from dynamo.node import pacing
 from dynamo.node.calls import committed
 from dynamo.node.part import IncomingCall as Sender
 from dynamo.node.peers.inbound import Inbound
-from dynamo.node.sync import orphans, range_streamer
-from dynamo.rpc.messages.sync import ReadDigests, ReadRange, ReadRoot, ReadStates
+from dynamo.node.streaming import orphans, range_streamer
+from dynamo.rpc.messages.anti_entropy import ReadDigests, ReadRange, ReadRoot, ReadStates
 from dynamo.storage.records import partition_prefix
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import key_of

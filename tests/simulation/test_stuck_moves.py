@@ -9,11 +9,11 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Options, until
-from dynamo.config import ClusterConfig
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
-from dynamo.core.moves.changes import Changes
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.errors import DynamoError
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.reshaping import changed, left_behind

@@ -8,15 +8,15 @@ from random import Random
 import pytest
 
 from chaos.simulation.world import Options
-from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Delete, SetText, Take, Touch, Update
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import encode_key
-from dynamo.core.metrics import values_by_name
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.siblings import EMPTY
-from dynamo.core.touches import touch_until
+from dynamo.core.objects.touches import touch_until
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError
 from dynamo.node.extensions.updates import updater
 from dynamo.node.requests.fallbacks import FallbackReason

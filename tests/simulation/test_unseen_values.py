@@ -6,7 +6,7 @@ import pytest
 
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
-from dynamo.config import ClusterConfig
+from dynamo.settings.schema import ClusterConfig
 from tests.planted import unseen_bugs
 from tests.simulation import swarm
 from tests.simulation.features.unseen import ANY_NODE, NAMES, TYPES, UnseenClients

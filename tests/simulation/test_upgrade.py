@@ -9,8 +9,8 @@ import pytest
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import Options, until
 from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.reports.evidence import Tone
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.reports.health_summary import Tone
 from dynamo.errors import LevelTooLow, OutcomeUnknown, PeerUnreachable
 from dynamo.node.calls import call
 from dynamo.rpc.messages.membership import PrepareLevel

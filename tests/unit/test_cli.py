@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 from rich.console import Console
 
 from dynamo.cli import main
-from dynamo.commands.ask import KeyTarget
+from dynamo.commands.key_requests import KeyTarget
 from dynamo.commands.printing import Exit
 
 COMMANDS = (
@@ -47,7 +47,7 @@ def run(*arguments: str, stdin: bytes | None = None) -> Result:
 
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[KeyTarget, dict[str, object]]]:
-    """The calls of `dynamo.commands.ask`, without a cluster."""
+    """The calls of `dynamo.commands.key_requests`, without a cluster."""
     calls: list[tuple[KeyTarget, dict[str, object]]] = []
 
     async def put(target: KeyTarget, body: bytes, **how: object) -> Exit:
@@ -58,9 +58,9 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[KeyTarget, dict[str, ob
         calls.append((target, how))
         return Exit.SIBLINGS
 
-    monkeypatch.setattr("dynamo.commands.ask.put", put)
-    monkeypatch.setattr("dynamo.commands.ask.get", get)
-    monkeypatch.setattr("dynamo.commands.ask.delete", get)
+    monkeypatch.setattr("dynamo.commands.key_requests.put", put)
+    monkeypatch.setattr("dynamo.commands.key_requests.get", get)
+    monkeypatch.setattr("dynamo.commands.key_requests.delete", get)
     return calls
 
 

@@ -12,8 +12,8 @@ from typing import Final, cast
 
 from chaos.clusters.local.modules import module_command
 from dynamo.local.node_process import READY_S_MAX, STOP_S_MAX, NodeProcess
-from dynamo.settings import Settings, write
-from dynamo.variables import without_settings
+from dynamo.settings.toml_files import Settings, write
+from dynamo.settings.variables import without_settings
 
 _FORK_SERVER_EXITED: Final = "the process that forks the nodes has exited"
 

@@ -19,13 +19,13 @@ from chaos.clusters.real.disks import NODE_COMMAND
 from chaos.clusters.real.forked import run_fork_server
 from chaos.errors import SettingError
 from chaos.faults.links import Link
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import REDIS_PORT_OFFSET, RPC_PORT_OFFSET, LocalCluster
 from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, number_of
+from dynamo.local.discovery import HISTORY
 from dynamo.local.node_process import NodeProcess
-from dynamo.local_clusters import HISTORY
-from dynamo.settings import Settings
+from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.settings.toml_files import Settings
 
 NODES_MAX: Final = 20
 """The largest cluster that can be started, since the number of proxies grows quadratically."""

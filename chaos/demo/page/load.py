@@ -23,7 +23,7 @@ from chaos.demo.page.watch import NodePoller
 from chaos.errors import SettingError
 from dynamo.client.buckets import BucketClient
 from dynamo.client.reports import parse_report
-from dynamo.core.quorum import majority
+from dynamo.core.quorums.quorum import majority
 from dynamo.core.reports.members import Place
 from dynamo.errors import DynamoError
 

@@ -19,7 +19,7 @@ from dynamo.client.reports import parse_report
 from dynamo.core.cluster.routing_table import RoutingTable, decode_table
 from dynamo.core.reports.dots import NamedDot
 from dynamo.core.reports.gossip import Gossip
-from dynamo.core.reports.holdings import Held, HeldHint
+from dynamo.core.reports.local_copies import Held, HeldHint
 from dynamo.core.reports.members import Place
 from dynamo.errors import DynamoError
 

@@ -11,7 +11,7 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.file_format import validate_file
 from chaos.experiments.from_file import FileExperiment, build_experiment
 from dynamo.errors import ConfigError
-from dynamo.settings import read_toml
+from dynamo.settings.toml_files import read_toml
 
 
 def read_experiment(path: Path) -> FileExperiment:

@@ -11,7 +11,7 @@ from chaos.faults.kinds import KINDS
 from chaos.testing.runs.cases import CallerFault
 from chaos.testing.runs.ports import BASE_PORTS
 from chaos.testing.search.placements import SEARCHED_KINDS
-from dynamo.core.typos import suspected_name
+from dynamo.core.support.typos import suspected_name
 
 NODES_MAX: Final = 20
 SEEDS_DEFAULT: Final = 20

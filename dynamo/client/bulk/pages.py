@@ -23,11 +23,11 @@ from dynamo.client.errors import (
     Refused,
     Unreachable,
 )
-from dynamo.client.mistakes import warn
 from dynamo.client.options import KeyOptions, parameters_of
 from dynamo.client.paths import Name, bucket_path, name_bytes
 from dynamo.client.requests import ClientRequest, checked_timeout_s
-from dynamo.core.bulk import BYTES_MAX, KEYS_MAX, BulkResult, Results, from_json
+from dynamo.client.usage_warnings import warn
+from dynamo.core.bulk.bulk import BYTES_MAX, KEYS_MAX, BulkResult, Results, from_json
 from dynamo.core.ids import check_key
 from dynamo.errors import BadRequest, DynamoError
 

@@ -9,7 +9,7 @@ from dynamo.client.codecs import Codec, T
 from dynamo.client.options import ReadOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context, Found, Resolver
-from dynamo.core.bulk import BulkResult, BulkSibling, Item, text_or_binary, to_json, value_of
+from dynamo.core.bulk.bulk import BulkResult, BulkSibling, Item, text_or_binary, to_json, value_of
 from dynamo.core.values import Value
 
 _Key = TypeVar("_Key", bound=Name)

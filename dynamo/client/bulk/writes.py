@@ -8,12 +8,19 @@ from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
 from dynamo.client.codecs import Codec, encode_with
 from dynamo.client.headers import FOREIGN_CONTEXT
 from dynamo.client.indexes import Indexes, with_indexes
-from dynamo.client.mistakes import UNDELETED, UNREPLACED, warn_of_stand_ins
 from dynamo.client.options import DeleteOptions, PutOptions
 from dynamo.client.paths import Name
+from dynamo.client.usage_warnings import UNDELETED, UNREPLACED, warn_of_stand_ins
 from dynamo.client.values import Context
-from dynamo.core.bulk import BulkResult, DeleteItem, PutItem, fields_of, text_or_binary, to_json
-from dynamo.core.lifetimes import lifetime_errors
+from dynamo.core.bulk.bulk import (
+    BulkResult,
+    DeleteItem,
+    PutItem,
+    fields_of,
+    text_or_binary,
+    to_json,
+)
+from dynamo.core.expiry.ttl import lifetime_errors
 from dynamo.errors import BadRequest, only_stand_ins
 
 _Delete = Name | tuple[Name, Context | None]

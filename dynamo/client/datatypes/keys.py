@@ -36,7 +36,6 @@ from dynamo.client.datatypes.operations import (
 )
 from dynamo.client.errors import BadAnswer, Refused
 from dynamo.client.headers import read_ttl_s
-from dynamo.client.mistakes import warn_of_stand_ins
 from dynamo.client.options import (
     KeyOptions,
     ReadOptions,
@@ -46,6 +45,7 @@ from dynamo.client.options import (
 )
 from dynamo.client.paths import Name, Option, key_path
 from dynamo.client.requests import ClientRequest
+from dynamo.client.usage_warnings import warn_of_stand_ins
 from dynamo.client.values import Context
 from dynamo.core.datatypes.content import FIELD_KINDS
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE

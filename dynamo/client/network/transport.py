@@ -21,7 +21,7 @@ from dynamo.client.network.routing import ClientRouter
 from dynamo.client.paths import Option, query_text
 from dynamo.client.requests import Attempt, ClientRequest, checked_timeout_s
 from dynamo.core.cluster.routing_table import RoutingTable, decode_table
-from dynamo.core.lifetimes import TTL_S_MIN
+from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.credentials import Credentials
 from dynamo.errors import DynamoError
 

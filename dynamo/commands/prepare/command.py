@@ -20,10 +20,10 @@ from dynamo.commands.prepare.site import (
     update_deployment,
 )
 from dynamo.commands.prepare.texts import ADMIN_FILE, INSTALL, USERS
-from dynamo.config import PARTITIONS_MIN, ClusterConfig
 from dynamo.core.cluster.ring import PARTITIONS_MAX
 from dynamo.core.ids import Address
 from dynamo.errors import ConfigError
+from dynamo.settings.schema import PARTITIONS_MIN, ClusterConfig
 
 _PORT_OF: Final = {
     "http_port": "HTTP clients",

@@ -24,12 +24,12 @@ import msgspec
 
 from dynamo.commands.prepare.site import Deployment, validate_deployment
 from dynamo.commands.prepare.texts import INSTALL, SETTINGS_FILE, USERS, node_files, shared_files
-from dynamo.config import ClusterConfig
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import ConfigError
-from dynamo.process.private_files import DIRECTORY_MODE, FILE_MODE, write_whole
-from dynamo.process.text_files import NotText, read_text
-from dynamo.settings import load
+from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_whole
+from dynamo.files.text_files import NotText, read_text
+from dynamo.settings.schema import ClusterConfig
+from dynamo.settings.toml_files import load
 from dynamo.tls.authority import CA_KEY_FILE, LOOPBACK, Authority, hosts_in
 from dynamo.tls.names import CA_FILE
 

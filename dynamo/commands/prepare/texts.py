@@ -9,9 +9,9 @@ from typing import Final
 
 from dynamo.commands.prepare.site import PORTS, Deployment
 from dynamo.commands.samples import sample
-from dynamo.config import ClusterConfig
 from dynamo.core.ids import Address
-from dynamo.settings import toml_value
+from dynamo.settings.schema import ClusterConfig
+from dynamo.settings.toml_files import toml_value
 
 INSTALL: Final = "install"
 """The script in each folder that puts its files in place."""

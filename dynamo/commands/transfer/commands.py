@@ -15,9 +15,9 @@ import click
 from dynamo.client.paths import Quorum, name_bytes
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
-from dynamo.commands.ask import write_options
 from dynamo.commands.dump_requests import KeysInConflict, ProgressLine, retry_option
 from dynamo.commands.key_options import examples
+from dynamo.commands.key_requests import write_options
 from dynamo.commands.output_files import is_stream
 from dynamo.commands.transfer.destination import Destination
 from dynamo.commands.transfer.exporting import list_into, may_have_ttl, read_listed

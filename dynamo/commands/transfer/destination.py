@@ -9,15 +9,15 @@ from msgspec.structs import replace
 from dynamo.client.errors import Denied, Unsupported
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.commands.transfer import redis_values
+from dynamo.commands.transfer.collection_spool import SpooledCollection
 from dynamo.commands.transfer.instants import instant_text
 from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import Requests
-from dynamo.commands.transfer.spooled import SpooledCollection
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.features import Feature
-from dynamo.core.lifetimes import TTL_S_MAX, lifetime_of
-from dynamo.core.transfers import Elements, is_sorted_set
+from dynamo.core.bulk.transfers import Elements, is_sorted_set
+from dynamo.core.cluster.features import Feature
+from dynamo.core.expiry.ttl import TTL_S_MAX, lifetime_of
 from dynamo.core.values import value_bytes
 from dynamo.errors import BadRequest
 

@@ -18,8 +18,8 @@ from dynamo.commands.transfer.large_keys import is_large
 from dynamo.commands.transfer.redis_values import as_value, may_be_inexact
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.retries import with_retries
-from dynamo.core.bulk import KEYS_MAX
-from dynamo.core.lifetimes import lifetime_of
+from dynamo.core.bulk.bulk import KEYS_MAX
+from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
 

@@ -26,10 +26,10 @@ from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.redis_values import as_shown
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.retries import each_of, with_retries
-from dynamo.core.codec import encode_context
-from dynamo.core.expiry import NEVER_MS
-from dynamo.core.lifetimes import TTL_S_MIN
-from dynamo.core.transfers import Elements, RedisWrite
+from dynamo.core.bulk.transfers import Elements, RedisWrite
+from dynamo.core.encoding.codec import encode_context
+from dynamo.core.expiry.expiry_times import NEVER_MS
+from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.core.values import Value, value_bytes
 from dynamo.errors import DynamoError
 

@@ -15,8 +15,8 @@ from msgspec.json import Decoder
 
 from dynamo.commands.transfer.lines import BadLine, Line
 from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, Layout, Record
-from dynamo.core.bulk import from_json, to_json
-from dynamo.process.text_files import MARK
+from dynamo.core.bulk.bulk import from_json, to_json
+from dynamo.files.text_files import MARK
 
 SHORT_CHARS_MAX: Final = 2**20
 """The most text that is decoded in full: a short line, or a record without its value."""

@@ -16,22 +16,22 @@ from dynamo.client.paths import key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
 from dynamo.commands.dump_requests import DumpClient, with_retries
+from dynamo.commands.transfer.collection_spool import SpooledCollection, spooled
 from dynamo.commands.transfer.redis_values import as_value
 from dynamo.commands.transfer.requests import Requests
-from dynamo.commands.transfer.spooled import SpooledCollection, spooled
+from dynamo.core.bulk.transfers import RedisKey, RedisValue
 from dynamo.core.chunks.heads import roots_in
-from dynamo.core.codec import decode_context, encode_siblings, encode_value
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
 from dynamo.core.datatypes.content import Content, ContentNode, ExpiryDot
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.dumps.contents import PAGE_KEYS_MAX, DumpOrigin, PageGiven, TriePiece
 from dynamo.core.dumps.restoring import Outcome
-from dynamo.core.expiry import NEVER_MS
+from dynamo.core.encoding.codec import decode_context, encode_siblings, encode_value
+from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, Key, encode_key
-from dynamo.core.siblings import EMPTY
-from dynamo.core.transfers import RedisKey, RedisValue
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, NotPresent
 
 _PIECE_BYTES: Final = 2**20

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.errors import BadRequest
-from dynamo.process.text_files import END_OF_FILE, MARK, encoding_of
+from dynamo.files.text_files import END_OF_FILE, MARK, encoding_of
 
 LINE_CHARS_MAX: Final = 128 * 2**20
 """Enough for the largest object that a node takes by default, in base64."""

@@ -9,15 +9,15 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.client.values import Found
+from dynamo.commands.transfer.collection_spool import SpooledCollection
 from dynamo.commands.transfer.instants import instant_s, instant_text
 from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.redis_values import as_redis_value, is_of_redis
-from dynamo.commands.transfer.spooled import SpooledCollection
-from dynamo.core.bulk import ValueItem, check_metadata, fields_of, text_or_binary, value_of
+from dynamo.core.bulk.bulk import ValueItem, check_metadata, fields_of, text_or_binary, value_of
+from dynamo.core.bulk.transfers import RedisValue
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
+from dynamo.core.expiry.ttl import lifetime_errors
 from dynamo.core.ids import check_key
-from dynamo.core.lifetimes import lifetime_errors
-from dynamo.core.transfers import RedisValue
 from dynamo.core.values import Value, value_bytes
 from dynamo.errors import BadRequest
 

@@ -10,11 +10,11 @@ import math
 import re
 from typing import Final, cast
 
-from dynamo.core.bulk import BINARY_TYPE
+from dynamo.core.bulk.bulk import BINARY_TYPE
+from dynamo.core.bulk.transfers import Elements, RedisValue, is_sorted_set
 from dynamo.core.datatypes.as_objects import as_number, as_texts, to_json
 from dynamo.core.datatypes.content import POSITION_BYTES, Shown
 from dynamo.core.datatypes.updates import MEMBERS_MAX
-from dynamo.core.transfers import Elements, RedisValue, is_sorted_set
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 

@@ -1,4 +1,4 @@
-"""The requests of `core/transfers.py`: the limits of a bucket, and keys of Redis clients.
+"""The requests of `core/bulk/transfers.py`: the limits of a bucket, and keys of Redis clients.
 
 Each call runs an event loop of its own, so any thread can make it.
 """
@@ -16,10 +16,10 @@ from dynamo.client.errors import BadAnswer, Lost, Unreachable, Unsupported
 from dynamo.client.paths import Quorum, bucket_path, key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.commands.dump_requests import DumpClient, without_older_nodes
-from dynamo.core.bulk import Results
+from dynamo.core.bulk.bulk import Results
+from dynamo.core.bulk.transfers import PAGE_BYTES_MAX, Limits, RedisKey, RedisPage, RedisWrite
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key
-from dynamo.core.transfers import PAGE_BYTES_MAX, Limits, RedisKey, RedisPage, RedisWrite
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
 from dynamo.terminal.options import credentials
 

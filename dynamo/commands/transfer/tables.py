@@ -23,7 +23,7 @@ from dynamo.commands.transfer.json_lines import SHORT_CHARS_MAX, record_fields
 from dynamo.commands.transfer.lines import BadLine, Line
 from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, Layout, Record
 from dynamo.commands.transfer.rows import BadRow, TableRow, row_from
-from dynamo.core.bulk import from_json, to_json
+from dynamo.core.bulk.bulk import from_json, to_json
 
 COLUMNS: Final = ("key", "value", "content_type", "expires_at", "siblings", "more")
 """The columns of an export.

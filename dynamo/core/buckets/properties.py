@@ -12,8 +12,8 @@ from typing import TypeVar, cast
 import msgspec
 
 from dynamo.core.buckets.eviction import Eviction, eviction_of
-from dynamo.core.lifetimes import Lifetime, lifetime_of
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum, majority, resolve_count
+from dynamo.core.expiry.ttl import Lifetime, lifetime_of
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, majority, resolve_count
 from dynamo.errors import BadRequest, QuorumTooLarge
 
 Count = int | str

@@ -12,8 +12,8 @@ from typing import cast
 
 from dynamo.core.buckets.eviction import ALLOWED_EVICTION, Eviction, eviction_errors, eviction_of
 from dynamo.core.cluster.fact_json import to_text
-from dynamo.core.lifetimes import ALLOWED, lifetime_errors
-from dynamo.core.quorum import N_MAX, majority, resolve_count
+from dynamo.core.expiry.ttl import ALLOWED, lifetime_errors
+from dynamo.core.quorums.quorum import N_MAX, majority, resolve_count
 
 COUNT_MAX = 2**31
 """The highest whole number accepted; some clients read them into 32 bits."""

@@ -9,8 +9,8 @@ from collections.abc import Generator, Mapping
 from typing import Final, TypeAlias, cast
 
 from dynamo.core.chunks.chunk import InnerChunk, LeafChunk, Ref, path_of
-from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.trie import Trie, items_from
+from dynamo.core.chunks.workspace import Forest
 
 _ITEM_BYTES: Final = 4  # encoding overhead per item
 

@@ -13,10 +13,15 @@ from typing import Final
 import msgspec
 
 from dynamo.core.chunks.chunk import ChunkId, Ref
-from dynamo.core.codec import decode_siblings, decode_value, is_tombstone, stored_content_bytes
+from dynamo.core.encoding.codec import (
+    decode_siblings,
+    decode_value,
+    is_tombstone,
+    stored_content_bytes,
+)
 from dynamo.core.ids import Actor
-from dynamo.core.siblings import Encoded, Siblings
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Encoded, Siblings
 from dynamo.errors import CodecError
 
 CHUNKED: Final = "chunked"

@@ -10,7 +10,7 @@ from itertools import islice
 from typing import TypeAlias
 
 from dynamo.core.chunks.chunk import ChunkId, LeafChunk, Ref, path_of
-from dynamo.core.chunks.forest import ChunkSource, Forest
+from dynamo.core.chunks.workspace import ChunkSource, Forest
 
 Trie: TypeAlias = Ref | None
 _Pair: TypeAlias = tuple[bytes, bytes]

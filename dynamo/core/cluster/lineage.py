@@ -16,8 +16,9 @@ state or on a clone. It notes that in the directory and stops (`node/membership/
    it for many seconds. By then each remembers a later point of every node that held the value.
 
 A node that was down may remember only old points, and miss a rollback;
-`node/membership/witnesses.py` says what waits for the others. An empty directory has another id and
-passes this check: the placement says which of two disks is the current one (`standing.py`).
+`node/membership/rollback_check.py` says what waits for the others. An empty directory has another
+id and passes this check: the placement says which of two disks is the current one
+(`peer_admission.py`).
 
 Detached clones
 ===============

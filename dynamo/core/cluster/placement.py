@@ -8,18 +8,18 @@ For example, with N=3 and R=W=2, a partition moves from node C to node D:
 
 A partition has one *replica set*, or while it moves two: the old one O, which serves, and the new
 one M, which copies. Placements are numbered *epochs*. A majority of the nodes that serve in one
-epoch decides the next (`core/moves/agreement.py`), so there is one history, and no master.
-A partition that is queued for a later wave (`core/moves/waves.py`) has only O until then.
+epoch decides the next (`core/rebalancing/paxos.py`), so there is one history, and no master.
+A partition that is queued for a later wave (`core/rebalancing/waves.py`) has only O until then.
 
 The rule
 ========
 1. Joint quorum. While a partition moves, a write needs W replicas of O and W of M, and a read R of
-   O and R of M (`core/quorum_requirements.py`).
+   O and R of M (`core/quorums/requirements.py`).
 2. Same epoch. Every request names the epoch that its coordinator knows. A replica that knows a
    later one, in which the sets of the partition changed, refuses. A replica that is behind learns
    the epoch first, on its disk. A refused request asks all nodes anew (`node/peers/epochs.py`).
 3. Compare, then switch. M serves alone only after each of its nodes was compared with each of O,
-   both knowing of the move, and has what it lacked (`node/sync/new_replicas.py`).
+   both knowing of the move, and has what it lacked (`node/streaming/new_replicas.py`).
 
 Why no read misses an acknowledged write, if R + W > N
 ======================================================
@@ -31,7 +31,8 @@ Let a write be acknowledged at stage a, and a read begin afterwards and end at s
   refuses.
 * b is later, and O was dropped in between: before M was decided, every node of O knew of the move
   and refused writes at stage {O} from then on. So it had taken the write before. It lists its keys
-  for M only after all earlier commits (`node/sync/partition_pages.py`), so all of M have the write.
+  for M only after all earlier commits (`node/streaming/partition_inventory.py`), so all of M have
+  the write.
 * a is later, and O was dropped in between: every node of O knew of the move before the read began,
   and refuses reads at stage {O}. So the read cannot end at b.
 """
@@ -46,11 +47,11 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 
 from dynamo.core.cluster.facts import PLACEMENT, Fact
+from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount
 from dynamo.core.cluster.zones import FailureDomains, sites_of
-from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId, is_node_id
-from dynamo.core.quorum import N_MAX
+from dynamo.core.quorums.quorum import N_MAX
 from dynamo.errors import CodecError
 
 NAME: Final = PLACEMENT + b"ing"
@@ -122,7 +123,9 @@ class Seat(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Placement:
-    """Which nodes hold each partition in one epoch. `core/moves/transitions.py` makes the next.
+    """Which nodes hold each partition in one epoch.
+
+    `core/rebalancing/transitions.py` makes the next.
 
     Attributes:
         epoch: its number, from 1 on.
@@ -130,7 +133,7 @@ class Placement:
         replicas: for each partition the nodes that serve it. A bucket with n replicas uses the
             first n of them.
         targets: for each partition that moves, the nodes that will serve it.
-        queued: the moving partitions that wait for a later wave (`moves/waves.py`).
+        queued: the moving partitions that wait for a later wave (`rebalancing/waves.py`).
         changed: the epoch in which the sets of each partition changed last: its stage.
         counts: the numbers of replicas of the buckets.
         resizing: the moving partitions whose old sets use the former counts.

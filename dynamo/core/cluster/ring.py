@@ -46,7 +46,7 @@ class PreferenceList:
     Attributes:
         primaries: the nodes that hold the partition, newcomers last. The first one owns it.
         newcomers: the primaries that are still copying it. They coordinate no writes.
-        sets: while the partition moves, its old and new replicas (`core/quorum_requirements.py`).
+        sets: while the partition moves, its old and new replicas (`core/quorums/requirements.py`).
         stand_ins: the other nodes, best first.
         slots: the result of `slots_among` if all primaries are reachable.
         machines: the machine of each node; empty if no two nodes share one.

@@ -12,7 +12,7 @@ from dynamo.core.cluster.membership import MemberRecord
 from dynamo.core.cluster.placement import Placement, Replicas, Seat, first_placement
 from dynamo.core.cluster.zones import sites_of, spread
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import N_MAX
+from dynamo.core.quorums.quorum import N_MAX
 
 
 def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Placement | None:

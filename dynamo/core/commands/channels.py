@@ -7,7 +7,7 @@ from dynamo.core.commands.command import Words
 from dynamo.core.commands.patterns import Pattern
 from dynamo.core.commands.replies import Failure, Reply, quoted, unsupported
 from dynamo.core.datatypes.operations import Script
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 from dynamo.core.users.channels import ChannelGrants
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import LevelTooLow

@@ -11,7 +11,7 @@ from dynamo.core.datatypes.members.queries import TOO_MANY, MemberQuery, MemberQ
 from dynamo.core.datatypes.members.selector import select
 from dynamo.core.datatypes.operations import LOOK, Look, Operation, Outcome, Refusal, Result
 from dynamo.core.ids import Key
-from dynamo.core.steps import DECODED_BYTES_PER_STEP, Steps
+from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP, Steps
 from dynamo.core.users.permissions import Permission
 
 SYNTAX: Final = "ERR syntax error"

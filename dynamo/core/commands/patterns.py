@@ -12,7 +12,7 @@ from itertools import takewhile
 from typing import Final
 
 from dynamo.core.commands.replies import unsupported
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 
 PATTERN_BYTES_MAX: Final = 1024
 

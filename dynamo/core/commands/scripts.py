@@ -46,7 +46,7 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS
 from dynamo.core.ids import Key
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import BadRequest
 

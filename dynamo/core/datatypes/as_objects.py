@@ -6,15 +6,15 @@ from dataclasses import replace
 
 import mmh3
 
-from dynamo.core import expiry
 from dynamo.core.datatypes.content import Content, Kind, Shown
 from dynamo.core.datatypes.join import join
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.datatypes.versions import to_version
+from dynamo.core.expiry import expiry_times
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
-from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Siblings
 
 SUMMARY_TYPE = "application/riak_summary"
 
@@ -33,7 +33,7 @@ def joined_values(
     Raises:
         CodecError: a value is malformed.
     """
-    values = expiry.values_of(state)
+    values = expiry_times.values_of(state)
     typed = [entry for entry in values if entry[1].datatype_state]
     if all(value.deleted for _, value in typed):
         return values, None

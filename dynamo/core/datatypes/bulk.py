@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dynamo.core.chunks.chunk import id_of
-from dynamo.core.chunks.forest import Forest
+from dynamo.core.chunks.workspace import Forest
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.draft import Draft

@@ -58,7 +58,7 @@ from dynamo.core.datatypes.operations import (
     pack_selected,
 )
 from dynamo.core.datatypes.versions import copy_of, pack, pack_content, unpack_content
-from dynamo.core.expiry import NEVER_MS
+from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.errors import BadRequest
 
 

@@ -25,7 +25,6 @@ from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS, without_names
 from dynamo.core.datatypes.members.selector import select
 from dynamo.core.datatypes.merging import large
 from dynamo.core.datatypes.merging.trees import has_removed, without
-from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
     AddScores,
     Assign,
@@ -37,8 +36,9 @@ from dynamo.core.datatypes.operations import (
     Scores,
     Trim,
 )
+from dynamo.core.datatypes.update_context import Moment
 from dynamo.core.ids import Dot
-from dynamo.core.siblings import Context
+from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest
 
 PLAIN_OBJECT = "the key holds a plain object; delete it first, or use another key"

@@ -33,16 +33,16 @@ The join of a large collection reads chunks from a `Forest`, and may raise `Unfi
 
 from collections.abc import Callable, Iterable, Sequence
 
-from dynamo.core import expiry
-from dynamo.core.chunks.forest import Forest
-from dynamo.core.codec import decode_value
+from dynamo.core.chunks.workspace import Forest
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.merging.deletes import without_ended
 from dynamo.core.datatypes.merging.incarnations import Incarnations
 from dynamo.core.datatypes.merging.overlay import as_one, shown_of
 from dynamo.core.datatypes.versions import Version, first_expiry_ms, to_version
-from dynamo.core.siblings import Siblings
+from dynamo.core.encoding.codec import decode_value
+from dynamo.core.expiry import expiry_times
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Siblings
 
 
 def values_of(state: Siblings) -> list[Value]:
@@ -55,7 +55,7 @@ def values_of(state: Siblings) -> list[Value]:
         [(_, live)] = state.entries.values()
         if len(live) == 1 and not (value := decode_value(live[0])).deleted:
             return [value]
-    return [value for _, value in expiry.values_of(state)]
+    return [value for _, value in expiry_times.values_of(state)]
 
 
 def holds_datatype(state: Siblings) -> bool:

@@ -11,7 +11,6 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
-from dynamo.core.conditions import Condition, Mismatch
 from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.hyperloglog import PRECISION_MAX, PRECISION_MIN
 from dynamo.core.datatypes.members.queries import MemberQuery, MemberQueryResult
@@ -20,6 +19,7 @@ from dynamo.core.datatypes.members.queries import Scores as Scores
 from dynamo.core.datatypes.versions import DEPTH_MAX, pack, pack_content, unpack_content, unpacker
 from dynamo.core.ids import Actor
 from dynamo.core.values import Conflicts
+from dynamo.core.versioning.conditions import Condition, Mismatch
 
 Path = Annotated[tuple[bytes, ...], Meta(max_length=DEPTH_MAX)]
 
@@ -334,7 +334,7 @@ class ObjectOperation(_Operation, frozen=True):
     """The base of operations on plain objects, which need level 6. Result: an `ObjectResult`.
 
     Each is the only operation of its update. All are for consistent buckets
-    (`core/consistent.py`), except a `ReplaceObject` without `is_ordered`.
+    (`core/consistent_buckets.py`), except a `ReplaceObject` without `is_ordered`.
     """
 
 

@@ -22,7 +22,6 @@ from mmh3 import hash64
 
 from dynamo.core.chunks.budget import LoadBudget
 from dynamo.core.chunks.heads import roots_in
-from dynamo.core.codec import encode_value
 from dynamo.core.datatypes.bulk import in_bulk, may_be_bulk
 from dynamo.core.datatypes.content import Content, Ending, Kind
 from dynamo.core.datatypes.draft import Draft
@@ -37,7 +36,6 @@ from dynamo.core.datatypes.members import forms
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, is_chunked
 from dynamo.core.datatypes.merging import deletes, resets
 from dynamo.core.datatypes.merging.overlay import ContentOverlay, shown_of
-from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
     Append,
     Confirm,
@@ -51,6 +49,7 @@ from dynamo.core.datatypes.operations import (
     feature_of_level_3,
     has_one_winner,
 )
+from dynamo.core.datatypes.update_context import Moment
 from dynamo.core.datatypes.versions import (
     INCARNATIONS_MAX,
     Version,
@@ -59,12 +58,13 @@ from dynamo.core.datatypes.versions import (
     resets_of,
     to_value,
 )
-from dynamo.core.expiry import NEVER_MS
+from dynamo.core.encoding.codec import encode_value
+from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Actor, Dot
-from dynamo.core.siblings import Context, Siblings, join_contexts
-from dynamo.core.stamps import inherited_stamps
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
+from dynamo.core.versioning.stamps import inherited_stamps
 from dynamo.errors import BadRequest, NotReady
 
 MEMBERS_MAX = 10_000

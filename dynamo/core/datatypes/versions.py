@@ -9,7 +9,7 @@
 
 Both are MessagePack. The value expires with the last of its incarnations. A tombstone has no body,
 and below feature level 4 its `datatype_state` is as at level 2. In an ordered (linearizable)
-database at level 4, a stamp (`core/stamps.py`) precedes the state.
+database at level 4, a stamp (`core/versioning/stamps.py`) precedes the state.
 
 The body of a large collection is only its root record (*head*, `core/chunks/heads.py`).
 
@@ -21,14 +21,14 @@ from typing import Annotated, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.heads import CHUNKED, Tries, head_body, split_head
-from dynamo.core.codec import STAMPED
+from dynamo.core.chunks.workspace import Forest
 from dynamo.core.datatypes.content import Content, ContentNode, FloatRun, Run
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
+from dynamo.core.encoding.codec import STAMPED
 from dynamo.core.ids import Actor
-from dynamo.core.siblings import Context
 from dynamo.core.values import Value, make_value
+from dynamo.core.versioning.siblings import Context
 from dynamo.errors import CodecError
 
 INCARNATIONS_MAX: Final = 9

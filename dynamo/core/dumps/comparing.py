@@ -12,7 +12,7 @@ from dynamo.core.datatypes.members.rewrite import MemberRule
 from dynamo.core.datatypes.merging import large
 from dynamo.core.datatypes.merging.trees import has_removed
 from dynamo.core.ids import Actor
-from dynamo.core.siblings import Context
+from dynamo.core.versioning.siblings import Context
 
 
 def are_related(dumped: Content, live: Content) -> bool:

@@ -7,15 +7,15 @@ much. So items are counted first. The limits are far above any state that a clus
 from collections.abc import Sequence
 from typing import Final
 
-from dynamo.core.codec import entries_in, siblings_bytes, split_value
 from dynamo.core.datatypes import hyperloglog
 from dynamo.core.datatypes.content import ContentNode, Kind, Sketch
 from dynamo.core.datatypes.join import versions_of
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.dumps.contents import ENCODED_BYTES_MAX
-from dynamo.core.packed_items import items_in
-from dynamo.core.siblings import Siblings
+from dynamo.core.encoding.codec import entries_in, siblings_bytes, split_value
+from dynamo.core.encoding.packed_items import items_in
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import CodecError
 
 KEY_ENTRIES_MAX: Final = 2**18

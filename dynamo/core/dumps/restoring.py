@@ -23,7 +23,8 @@ Dumped values cannot keep their dots in two cases:
 
 In both cases the values are *reissued*: they get new dots, under an actor that never writes. That
 actor is a hash of the states, so two concurrent restores make the same dots. The values lose their
-ordering stamps (`core/stamps.py`), since later writes with higher stamps would hide them.
+ordering stamps (`core/versioning/stamps.py`), since later writes with higher stamps would hide
+them.
 """
 
 import hashlib
@@ -33,9 +34,15 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynamo.core import expiry
-from dynamo.core.chunks.forest import Forest
-from dynamo.core.codec import (
+from dynamo.core.chunks.workspace import Forest
+from dynamo.core.datatypes.content import Content, Text
+from dynamo.core.datatypes.join import content_of, holds_datatype, values_of, versions_of
+from dynamo.core.datatypes.merging.deletes import without_ended
+from dynamo.core.datatypes.operations import MergeDumped, Result, Update
+from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
+from dynamo.core.dumps.comparing import are_related, can_join, is_contained
+from dynamo.core.encoding.codec import (
     decode_siblings,
     encode_siblings,
     split_single_value,
@@ -43,18 +50,12 @@ from dynamo.core.codec import (
     with_first_value,
     with_times,
 )
-from dynamo.core.conflicts import visible_values
-from dynamo.core.datatypes.content import Content, Text
-from dynamo.core.datatypes.join import content_of, holds_datatype, values_of, versions_of
-from dynamo.core.datatypes.merging.deletes import without_ended
-from dynamo.core.datatypes.moment import Moment
-from dynamo.core.datatypes.operations import MergeDumped, Result, Update
-from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
-from dynamo.core.dumps.comparing import are_related, can_join, is_contained
+from dynamo.core.expiry import expiry_times
 from dynamo.core.ids import ACTOR_BYTES, Actor
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import EMPTY, Context, Siblings, join_contexts
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY, Context, Siblings, join_contexts
 
 Outcome = Literal["restored", "kept", "deleted", "expired", "conflict"]
 
@@ -225,7 +226,7 @@ def _can_merge(
         return False
     # A value that a newer one has beaten would end with it.
     if conflicts is Conflicts.SIBLINGS and any(
-        value.policy is Conflicts.LATEST and expiry.end_ms(value) < expiry.NEVER_MS
+        value.policy is Conflicts.LATEST and expiry_times.end_ms(value) < expiry_times.NEVER_MS
         for value in old.values + live.values
     ):
         return False
@@ -251,7 +252,7 @@ def _replace_with_dumped(dumped: Siblings, held: Siblings) -> Siblings:
 def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
     """`replaced` plus the dumped values under new dots, with their touches applied."""
     # Keep the order of the dots: among values with equal times, reads return the highest dot.
-    by_dot = sorted(expiry.values_of(dumped), key=lambda entry: entry[0], reverse=True)
+    by_dot = sorted(expiry_times.values_of(dumped), key=lambda entry: entry[0], reverse=True)
     stored = dict(dumped.dots())
     values = tuple(
         unstamped(with_times(stored[dot], value.modified_at_ms, value.expires_at_ms))

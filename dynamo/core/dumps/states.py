@@ -3,9 +3,15 @@
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from dynamo.core import expiry
 from dynamo.core.chunks.heads import is_head
-from dynamo.core.codec import (
+from dynamo.core.cluster.features import Feature
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.join import values_of
+from dynamo.core.datatypes.members.chunked import is_chunked
+from dynamo.core.datatypes.versions import level_of, to_version
+from dynamo.core.dumps.counts import KEY_ITEMS_MAX, check_entries, check_items, check_join
+from dynamo.core.dumps.restoring import Outcome, reissue_plain_value, restored
+from dynamo.core.encoding.codec import (
     decode_siblings,
     decode_value,
     encode_siblings,
@@ -16,18 +22,12 @@ from dynamo.core.codec import (
     uncompressed_bytes,
     version_of,
 )
-from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.join import values_of
-from dynamo.core.datatypes.members.chunked import is_chunked
-from dynamo.core.datatypes.versions import level_of, to_version
-from dynamo.core.dumps.counts import KEY_ITEMS_MAX, check_entries, check_items, check_join
-from dynamo.core.dumps.restoring import Outcome, reissue_plain_value, restored
-from dynamo.core.features import Feature
+from dynamo.core.expiry import expiry_times
 from dynamo.core.ids import TAG_START, check_encoded_key
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Encoded
-from dynamo.core.stamps import is_plausible
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Encoded
+from dynamo.core.versioning.stamps import is_plausible
 from dynamo.errors import BadRequest, CodecError
 
 _COUNTER_MAX: Final = 2**62
@@ -129,7 +129,7 @@ def _plain_until_ms(encoded: bytes, level: int) -> int:
     if state_bytes and (content_type or not _is_string(encoded, level)):
         return 0
     _check_headers(content_type + encoding, (*meta, *indexes))
-    return expiry.NEVER_MS if at_ms is None else at_ms
+    return expiry_times.NEVER_MS if at_ms is None else at_ms
 
 
 def _is_string(encoded: bytes, level: int) -> bool:

@@ -12,11 +12,11 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from dynamo.core.codec import index_entries
-from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, time_for, values_of
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Siblings
+from dynamo.core.encoding.codec import index_entries
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.versioning.siblings import Siblings
 
 KEYS: Final = b""
 """The field name of a query over key names, as opposed to a secondary index."""

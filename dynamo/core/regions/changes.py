@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Bucket, encode_bucket, type_prefix
-from dynamo.core.quorum import Conflicts
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.regions.region_config import (
     ADDRESSES_MAX,
     EACH,
@@ -255,7 +255,7 @@ def with_share(
         is_empty: whether no node of this region holds any key of the bucket.
         is_undone: whether regions that were left out can safely be added back, since no tombstone
             can have been collected without them.
-        era: the new era (`core/generations.py`), used if this region joins the share.
+        era: the new era (`core/objects/generations.py`), used if this region joins the share.
     """
     before = region_config.shares.get(share.origin)
     if before is None and theirs:

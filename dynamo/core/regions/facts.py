@@ -5,7 +5,7 @@ remember the counter. A region whose disks show a lower counter has been rolled 
 (`node/extensions/regions/rollback_guard.py`).
 
 An *inner* actor is an actor id created after all nodes had stopped talking to a paused region. So
-the paused region has no value that this actor wrote (`node/extensions/regions/pauses.py`).
+the paused region has no value that this actor wrote (`node/extensions/regions/actor_renewal.py`).
 """
 
 from collections.abc import Iterable, Mapping
@@ -13,7 +13,6 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core.actors import actor_of_region
 from dynamo.core.cluster.facts import REGIONS, Fact, newer
 from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.ids import Actor, NodeId
@@ -28,6 +27,7 @@ from dynamo.core.regions.region_config import (
     join_configs,
     join_entries,
 )
+from dynamo.core.versioning.actors import actor_of_region
 from dynamo.errors import BadRequest, NotReady
 
 ROLLBACK_COUNTERS: Final = REGIONS + b"marks"
@@ -42,7 +42,7 @@ Tombstones of keys written by older actors are collected only after the pause.
 _TOUCH_ACTORS: Final = 2**36
 """How far the actor of a touch (a TTL change) may lie above its process's actor, as a number.
 
-The difference is a write counter (`core/touches.py`).
+The difference is a write counter (`core/objects/touches.py`).
 """
 
 

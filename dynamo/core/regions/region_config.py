@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.core.cluster.facts import REGIONS, Fact
-from dynamo.core.quorum import Conflicts
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import CodecError
 
 NAME: Final = REGIONS + b"book"

@@ -1,4 +1,4 @@
-"""Shows dots and vector clocks with node names in place of actor ids (`core/actors.py`)."""
+"""Shows dots and vector clocks with node names in place of actor ids (`versioning/actors.py`)."""
 
 from collections import Counter
 from collections.abc import Collection, Sequence
@@ -7,11 +7,11 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynamo.core.actors import actor_of_node, actor_of_region
 from dynamo.core.ids import Actor, Dot, NodeId
 from dynamo.core.regions.region_config import RegionConfig
 from dynamo.core.reports.fields import Digest
-from dynamo.core.siblings import Context
+from dynamo.core.versioning.actors import actor_of_node, actor_of_region
+from dynamo.core.versioning.siblings import Context
 
 _CHECKSUM_TESTS_MAX: Final = 20_000
 """The most (actor, member) pairs whose checksum is tested for one clock; about 50 ms of work."""

@@ -1,4 +1,4 @@
-"""The buckets without siblings that have hidden concurrent writes (`core/hidden_writes.py`)."""
+"""The buckets without siblings that have hidden concurrent writes (`objects/hidden_writes.py`)."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.fields import Amount, Whole
-from dynamo.core.reports.vitals import Latencies
+from dynamo.core.reports.node_health import Latencies
 
 STEP_MS: Final = 30_000
 STEPS: Final = 60

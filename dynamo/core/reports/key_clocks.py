@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynamo.core.codec import encode_siblings
-from dynamo.core.conflicts import visible_values
-from dynamo.core.quorum import Conflicts
+from dynamo.core.encoding.codec import encode_siblings
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.reports.dots import ActorNames, NamedDot, Origins
 from dynamo.core.reports.key_copies import Sibling, excerpt_of
-from dynamo.core.siblings import Siblings
+from dynamo.core.versioning.siblings import Siblings
 
 
 class KeyClocks(Struct, frozen=True, kw_only=True):

@@ -12,9 +12,15 @@ from typing import Annotated, Final, Literal
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from dynamo.core.chunks.forest import ChunkSource, Forest
+from dynamo.core.chunks.workspace import ChunkSource, Forest
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import (
+from dynamo.core.datatypes.as_objects import rendered
+from dynamo.core.datatypes.content import Content, ContentNode
+from dynamo.core.datatypes.members.chunked import is_chunked
+from dynamo.core.datatypes.members.order import order_of
+from dynamo.core.datatypes.merging.overlay import as_one, shown_of
+from dynamo.core.datatypes.versions import pack, to_version
+from dynamo.core.encoding.codec import (
     clock_of,
     decode_siblings,
     decode_value,
@@ -22,21 +28,15 @@ from dynamo.core.codec import (
     stamp_of,
     uncompressed_bytes,
 )
-from dynamo.core.datatypes.as_objects import rendered
-from dynamo.core.datatypes.content import Content, ContentNode
-from dynamo.core.datatypes.members.chunked import is_chunked
-from dynamo.core.datatypes.members.order import order_of
-from dynamo.core.datatypes.merging.overlay import as_one, shown_of
-from dynamo.core.datatypes.versions import pack, to_version
-from dynamo.core.expiry import values_of
+from dynamo.core.expiry.expiry_times import values_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, NodeId
-from dynamo.core.quorum import Conflicts
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.receipts import version_tag
 from dynamo.core.reports.dots import ActorNames, NamedDot, Origins
 from dynamo.core.reports.fields import Whole
-from dynamo.core.siblings import EMPTY, Encoded, Siblings
-from dynamo.core.stamps import winning_stamps
 from dynamo.core.values import TOUCH_TYPE, Value
+from dynamo.core.versioning.siblings import EMPTY, Encoded, Siblings
+from dynamo.core.versioning.stamps import winning_stamps
 from dynamo.errors import NotReady
 
 EXCERPT_BYTES_MAX: Final = 256 * 1024

@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.evidence import Evidence, Finding, Tone
-from dynamo.core.reports.vitals import RECENT_MIN, NodeHealth, Vitals
+from dynamo.core.reports.health_summary import Evidence, Finding, Tone
+from dynamo.core.reports.node_health import RECENT_MIN, NodeHealth, Vitals
 from dynamo.core.reports.wording import list_nodes, pluralize, pronoun_for, subject_and_verb
 
 LATELY: Final = f"in the last {RECENT_MIN} min"

@@ -15,7 +15,7 @@ from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.cluster.replica_counts import NVals, ReplicaCount, ReplicaCountOverrides, entry_of
 from dynamo.core.cluster.ring import PreferenceList, Ring
 from dynamo.core.ids import Bucket, NodeId
-from dynamo.core.reports.vitals import Quorums, ReplicaSets, State, Vitals
+from dynamo.core.reports.node_health import Quorums, ReplicaSets, State, Vitals
 from dynamo.errors import BadRequest
 
 _NAME_CHARS_MAX: Final = 60

@@ -1,6 +1,7 @@
 """Health rules about quorums: which requests fail now, and which after the next failure.
 
-They follow the tallies of `core/tally.py`, for requests that keep the quorums of their bucket.
+They follow the tallies of `core/quorums/tally.py`, for requests that keep the quorums of their
+bucket.
 """
 
 from collections import Counter
@@ -11,10 +12,10 @@ from typing import Final, NamedTuple
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.reports.evidence import Evidence, Finding, Tone
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.reports.health_summary import Evidence, Finding, Tone
+from dynamo.core.reports.node_health import Quorums, ReplicaSets
 from dynamo.core.reports.partitions import replica_sets
-from dynamo.core.reports.vitals import Quorums, ReplicaSets
 from dynamo.core.reports.wording import list_nodes
 
 _Quorum = ReadQuorum | WriteQuorum

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from dynamo.core.reports.evidence import Evidence, Finding, Tone
+from dynamo.core.reports.health_summary import Evidence, Finding, Tone
 from dynamo.core.reports.regions import Regions, RegionStatus, combine_reports
 from dynamo.core.reports.wording import pluralize
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from dynamo.core.reports.evidence import Evidence, Finding, Tone
+from dynamo.core.reports.health_summary import Evidence, Finding, Tone
 from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.wording import (
     duration,

@@ -10,9 +10,9 @@ from msgspec import Struct
 
 from dynamo.core.ids import NodeId
 from dynamo.core.reports import node_rules, quorum_rules, region_rules, replica_rules
-from dynamo.core.reports.evidence import Evidence, Finding, Tone
+from dynamo.core.reports.health_summary import Evidence, Finding, Tone
+from dynamo.core.reports.node_health import Moving, NodeHealth, Situation
 from dynamo.core.reports.quorum_rules import QuorumOutlook
-from dynamo.core.reports.vitals import Moving, NodeHealth, Situation
 from dynamo.core.reports.wording import list_nodes, pluralize
 
 

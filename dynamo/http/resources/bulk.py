@@ -1,4 +1,4 @@
-"""The handlers for many keys of one bucket; `core/bulk.py` has their JSON.
+"""The handlers for many keys of one bucket; `core/bulk/bulk.py` has their JSON.
 
 A request that is wrong as a whole is refused like any other. Otherwise the status is 200, and each
 key has the status that a request for it alone would have had.
@@ -15,7 +15,7 @@ from dynamo.api.bulk import ObjectDelete, ObjectPut
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
 from dynamo.api.objects import DeleteResult, PutResult
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.bulk import (
+from dynamo.core.bulk.bulk import (
     KEYS_MAX,
     BulkResult,
     DeleteItem,
@@ -29,10 +29,10 @@ from dynamo.core.bulk import (
     to_json,
     value_of,
 )
-from dynamo.core.codec import decode_context
+from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key, check_key
-from dynamo.core.siblings import Context
-from dynamo.core.views import ObjectView
+from dynamo.core.objects.views import ObjectView
+from dynamo.core.versioning.siblings import Context
 from dynamo.errors import (
     BadRequest,
     CodecError,

@@ -12,7 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from dynamo.api.api import Api
-from dynamo.core.moves.changes import Changes, Commit
+from dynamo.core.rebalancing.changes import Changes, Commit
 from dynamo.errors import BadRequest
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames

@@ -19,9 +19,9 @@ from prometheus_client.metrics_core import (
 from prometheus_client.metrics_core import Metric as MetricFamily
 from prometheus_client.registry import Collector
 
-from dynamo.core.metrics import Count, Gauge, HistogramBuckets, Metric
-from dynamo.core.reports.evidence import Tone
+from dynamo.core.reports.health_summary import Tone
 from dynamo.core.reports.verdict import Health
+from dynamo.core.support.metrics import Count, Gauge, HistogramBuckets, Metric
 from dynamo.http.negotiation import quality_of
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from dynamo.api.api import Api
 from dynamo.api.objects import Trace
-from dynamo.core.conditions import vtag
 from dynamo.core.ids import Key
-from dynamo.core.views import ObjectView
+from dynamo.core.objects.views import ObjectView
+from dynamo.core.versioning.conditions import vtag
 from dynamo.http.negotiation import (
     GZIP_TAG,
     NOT_MODIFIED,

@@ -4,11 +4,11 @@ from binascii import b2a_base64
 
 from msgspec.structs import replace
 
-from dynamo.core.bulk import BYTES_MAX, sibling_of, to_json
-from dynamo.core.conditions import vtag
+from dynamo.core.bulk.bulk import BYTES_MAX, sibling_of, to_json
 from dynamo.core.datatypes.as_objects import rendered
+from dynamo.core.objects.views import ObjectView
 from dynamo.core.values import value_bytes
-from dynamo.core.views import ObjectView
+from dynamo.core.versioning.conditions import vtag
 from dynamo.http.paths import PathNames
 from dynamo.http.render import (
     http_date,

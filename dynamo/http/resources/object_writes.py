@@ -12,10 +12,10 @@ from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
 from dynamo.api.keys import KeyRequest
 from dynamo.api.objects import PutResult, Trace
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.conditions import Condition
 from dynamo.core.ids import Key
-from dynamo.core.siblings import Context
-from dynamo.core.views import ObjectView
+from dynamo.core.objects.views import ObjectView
+from dynamo.core.versioning.conditions import Condition
+from dynamo.core.versioning.siblings import Context
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import choose, form_for, guards_write, parse_condition
 from dynamo.http.parameters import NO_PARAMETERS, Parameters

@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from dynamo.api.api import Api
-from dynamo.core import bulk, transfers
-from dynamo.core.metrics import Metric
+from dynamo.core.bulk import bulk, transfers
+from dynamo.core.support.metrics import Metric
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply, Stream

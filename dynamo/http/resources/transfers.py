@@ -1,4 +1,4 @@
-"""The handlers for `dynamo import` and `dynamo export`; `core/transfers.py` has their bodies."""
+"""The handlers for `dynamo import` and `dynamo export`; `core/bulk/transfers.py` has the bodies."""
 
 from typing import Final
 
@@ -7,15 +7,9 @@ import msgspec
 from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
 from dynamo.api.keys import Work
-from dynamo.core import bulk
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.datatypes.members.forms import CHUNKED_MEMBERS_MAX
-from dynamo.core.datatypes.operations import Remove, RemoveElements, Result, SetText, Update
-from dynamo.core.datatypes.updates import MEMBERS_MAX
-from dynamo.core.dumps.contents import decode, encode
-from dynamo.core.features import Feature
-from dynamo.core.ids import Bucket, Key, check_key
-from dynamo.core.transfers import (
+from dynamo.core.bulk import bulk
+from dynamo.core.bulk.transfers import (
     PAGE_BYTES_MAX,
     Elements,
     Limits,
@@ -25,6 +19,12 @@ from dynamo.core.transfers import (
     RedisWrite,
     redis_value_of,
 )
+from dynamo.core.cluster.features import Feature
+from dynamo.core.datatypes.members.forms import CHUNKED_MEMBERS_MAX
+from dynamo.core.datatypes.operations import Remove, RemoveElements, Result, SetText, Update
+from dynamo.core.datatypes.updates import MEMBERS_MAX
+from dynamo.core.dumps.contents import decode, encode
+from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.errors import BadRequest, DynamoError, LevelTooLow, NotPresent
 from dynamo.http.credentials import credentials_in
 from dynamo.http.flow.bodies import BodyReader

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from dynamo.core.bulk import KEYS_MAX
+from dynamo.core.bulk.bulk import KEYS_MAX
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import WITH_BODY, Answers, json_of, json_response, response_ref
 from dynamo.http.openapi.parameters import EXPIRING, READING, WRITING

@@ -1,4 +1,4 @@
-"""Routes for `dynamo import` and `dynamo export`. Their bodies are in `core/transfers.py`."""
+"""Routes for `dynamo import` and `dynamo export`. Their bodies are in `core/bulk/transfers.py`."""
 
 from collections.abc import Iterator
 from typing import Final

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from dynamo.api.api import Api
-from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import Count, Gauge, Metric
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import ClientConnections
 from dynamo.http.server.connection import HttpConnection

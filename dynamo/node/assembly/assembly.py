@@ -1,4 +1,4 @@
-"""Builds a node's upper layers (background jobs, requests, reports) on top of `foundation.py`.
+"""Builds a node's upper layers (background jobs, requests, reports) on top of `lower_layers.py`.
 
 Parts are built from the bottom up, so each constructor receives fully built dependencies. A lower
 part calls a higher part only through a handler table or a listener list, in which the higher part
@@ -8,19 +8,22 @@ registers itself.
 from abc import ABC, abstractmethod
 from functools import partial
 
-from dynamo.core.backups import Backup, window_s
-from dynamo.core.features import Feature
-from dynamo.core.reports.holdings import Hints
+from dynamo.core.cluster.backups import Backup, window_s
+from dynamo.core.cluster.features import Feature
+from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import list_nodes
-from dynamo.node.assembly.foundation import Foundation
+from dynamo.node.anti_entropy.divergence import DivergenceChecker
+from dynamo.node.assembly.lower_layers import Foundation
 from dynamo.node.assembly.maintenance import Maintenance
+from dynamo.node.assembly.rebalancing import Elasticity
 from dynamo.node.context import NodeContext
-from dynamo.node.elasticity import Elasticity
-from dynamo.node.extensions.chunks.ahead_of_moves import ChunkPrecopier
+from dynamo.node.extensions.blocking_pops.wait_queues import WaitQueues
+from dynamo.node.extensions.blocking_pops.waiters import Waiters
 from dynamo.node.extensions.chunks.answers import ChunkAnswers
 from dynamo.node.extensions.chunks.dumps import DumpedChunks
-from dynamo.node.extensions.collections.forests import KeyForests
+from dynamo.node.extensions.chunks.precopier import ChunkPrecopier
 from dynamo.node.extensions.collections.member_reads import MemberReads
+from dynamo.node.extensions.collections.workspaces import KeyForests
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.extensions.coverage.dump_reader import DumpReader
 from dynamo.node.extensions.coverage.dump_restorer import DumpRestorer
@@ -28,17 +31,17 @@ from dynamo.node.extensions.coverage.index_builder import IndexBuilder
 from dynamo.node.extensions.coverage.key_counter import KeyCounter
 from dynamo.node.extensions.coverage.key_lister import KeyLister
 from dynamo.node.extensions.coverage.query_answers import QueryAnswers
-from dynamo.node.extensions.generations.flusher import Flusher
-from dynamo.node.extensions.generations.quorum import FlushQuorum
-from dynamo.node.extensions.generations.sweeper import GenerationSweeper
+from dynamo.node.extensions.flush.flusher import Flusher
+from dynamo.node.extensions.flush.quorum import FlushQuorum
+from dynamo.node.extensions.flush.sweeper import GenerationSweeper
 from dynamo.node.extensions.pubsub.broker import Broker
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.regions import RegionReplication
-from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.regions.services import Site
 from dynamo.node.extensions.space.quorum_space import QuorumSpace
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
-from dynamo.node.extensions.updates.emptied import EmptiedKeys
+from dynamo.node.extensions.updates.empty_collections import EmptiedKeys
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder
 from dynamo.node.extensions.updates.groups import UpdateGroups
 from dynamo.node.extensions.updates.hooks import ExtensionHooks
@@ -49,8 +52,6 @@ from dynamo.node.extensions.updates.script_runner import ScriptRunner
 from dynamo.node.extensions.updates.update import UpdateSteps
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.extensions.updates.writer import UpdateWriter
-from dynamo.node.extensions.waiting.wait_queues import WaitQueues
-from dynamo.node.extensions.waiting.waiters import Waiters
 from dynamo.node.membership.cluster_joiner import ClusterJoiner
 from dynamo.node.membership.lineage_tracker import LineageAnnouncer
 from dynamo.node.membership.restore import BackupCheck
@@ -64,7 +65,7 @@ from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog
 from dynamo.node.reports.keyspace import KeySampler
-from dynamo.node.reports.own import OwnReports
+from dynamo.node.reports.local_reports import OwnReports
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.report_requests import ReportRequests
 from dynamo.node.reports.reports import Reports
@@ -75,11 +76,10 @@ from dynamo.node.requests.observers import Observers
 from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.requests.writes.context_expansion import ContextExpander
-from dynamo.node.requests.writes.forwarded import ForwardedWrites
+from dynamo.node.requests.writes.forwarded_writes import ForwardedWrites
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.writer import Writer
-from dynamo.node.sync.divergence import DivergenceChecker
 from dynamo.rpc.regions.wire import RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore

@@ -8,7 +8,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
-from dynamo.core.backups import window_s
+from dynamo.core.cluster.backups import window_s
+from dynamo.node.anti_entropy.anti_entropy import AntiEntropy
+from dynamo.node.anti_entropy.comparison import TreeAnswers
+from dynamo.node.anti_entropy.divergence import DivergenceChecker
+from dynamo.node.anti_entropy.verifier import LostKeyVerifier
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
@@ -30,16 +34,12 @@ from dynamo.node.repair.scrubber import Scrubber
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.stores.stores import Stores
-from dynamo.node.sync.anti_entropy import AntiEntropy
-from dynamo.node.sync.comparison import TreeAnswers
-from dynamo.node.sync.divergence import DivergenceChecker
-from dynamo.node.sync.orphans import Orphans
-from dynamo.node.sync.state_puller import StatePuller
-from dynamo.node.sync.verifier import LostKeyVerifier
+from dynamo.node.streaming.orphans import Orphans
+from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import TombstoneCollector
-from dynamo.node.tombstones.expired import ExpiredKeyCollector
-from dynamo.node.tombstones.hidden import drop_hidden_values
+from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
+from dynamo.node.tombstones.hidden_values import drop_hidden_values
 from dynamo.node.tombstones.questions import TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX

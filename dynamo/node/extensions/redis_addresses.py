@@ -11,8 +11,8 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.placement import SeatState
-from dynamo.core.features import Feature
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import DONE, Send, call_all

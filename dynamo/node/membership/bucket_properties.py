@@ -4,9 +4,9 @@ from collections.abc import Mapping
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import coerce_properties
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
+from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
-from dynamo.core.lifetimes import lifetime_of
 from dynamo.core.regions.changes import fixed_in, prefix_of
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.errors import BadRequest

@@ -22,10 +22,10 @@ from collections.abc import Mapping
 
 from dynamo.core.buckets.bucket_types import decode_type
 from dynamo.core.cluster.facts import TYPE, Fact, decode_fact, encode_fact
+from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.membership import member_name
-from dynamo.core.features import Feature
+from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.ids import Bucket, NodeId
-from dynamo.core.lifetimes import lifetime_of
 from dynamo.core.reports.bucket_types import TypeStatus
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
 from dynamo.node.context import NodeContext

@@ -1,9 +1,9 @@
 """Compares wall clocks with the other machines, for the time by which values expire.
 
-`core/cluster/clocks.py` computes the cluster time. It is *not synchronised*, and keys with a TTL
-are refused, while the votes are tied, while a node that could be asked may still outvote this one,
-and after the own wall clock has jumped. A jump may be a wrong clock, or a suspend during which the
-monotonic clock stood still, so that all offsets are wrong. One answer of a peer tells which.
+`core/cluster/cluster_time.py` computes the cluster time. It is *not synchronised*, and keys with a
+TTL are refused, while the votes are tied, while a node that could be asked may still outvote this
+one, and after the own wall clock has jumped. A jump may be a wrong clock, or a suspend during which
+the monotonic clock stood still, so that all offsets are wrong. One answer of a peer tells which.
 """
 
 import asyncio
@@ -11,10 +11,10 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from dynamo.core.cluster.clocks import ClockAgreement, ClockOffset, agreement
+from dynamo.core.cluster.cluster_time import ClockAgreement, ClockOffset, agreement
 from dynamo.core.ids import NodeId
-from dynamo.core.metrics import Gauge, Metric
-from dynamo.core.quorum import majority
+from dynamo.core.quorums.quorum import majority
+from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.membership.cluster_view import ClusterView

@@ -23,6 +23,7 @@ from dynamo.core.cluster.facts import (
     Fact,
     FactRegistry,
 )
+from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.levels import decode_level
 from dynamo.core.cluster.membership import (
     MemberRecord,
@@ -35,10 +36,9 @@ from dynamo.core.cluster.placement import Placement, decode_placement
 from dynamo.core.cluster.replica_counts import NVals, ReplicaCountOverrides
 from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
-from dynamo.core.features import Feature
-from dynamo.core.generations import FLUSHED_BUCKETS_MAX, Generations
 from dynamo.core.ids import Bucket, NodeId, decode_key
-from dynamo.core.quorum import N_MAX
+from dynamo.core.objects.generations import FLUSHED_BUCKETS_MAX, Generations
+from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.regions.facts import RegionFacts, join_region_facts
 from dynamo.core.regions.region_config import NAME as REGION_CONFIG
 from dynamo.core.users.records import join_users

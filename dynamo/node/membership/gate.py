@@ -1,10 +1,10 @@
 """Refuses nodes of other clusters (*strangers*), rolled-back disks and removed nodes.
 
-`core/cluster/standing.py` and `core/cluster/lineage.py` have the rules. Both ends of a handshake
-apply them. A node that finds its own disk rolled back, or itself removed, stops. For that it trusts
-only the *answer* to its own hello, which comes from a member's known address, and from a node that
-has found its own disk in order. Anybody may send a hello, such as a clone of the cluster with a
-history of its own.
+`core/cluster/peer_admission.py` and `core/cluster/lineage.py` have the rules. Both ends of a
+handshake apply them. A node that finds its own disk rolled back, or itself removed, stops. For that
+it trusts only the *answer* to its own hello, which comes from a member's known address, and from a
+node that has found its own disk in order. Anybody may send a hello, such as a clone of the cluster
+with a history of its own.
 
 A node that is shut out notes that in its directory. So it does not serve after its next start
 either, when the nodes that refused it may be out of reach.
@@ -18,8 +18,7 @@ from typing import Final
 
 from dynamo.core.cluster.facts import LEVEL, MEMBER, PLACEMENT, Fact
 from dynamo.core.cluster.lineage import LineagePoint
-from dynamo.core.cluster.placement import NAME, Placement, decode_placement
-from dynamo.core.cluster.standing import (
+from dynamo.core.cluster.peer_admission import (
     MembershipStatement,
     Relation,
     encode_names,
@@ -27,8 +26,9 @@ from dynamo.core.cluster.standing import (
     must_yield,
     relation_of,
 )
+from dynamo.core.cluster.placement import NAME, Placement, decode_placement
 from dynamo.core.ids import NodeId
-from dynamo.core.metrics import Gauge, Metric
+from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView

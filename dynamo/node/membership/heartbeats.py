@@ -15,8 +15,8 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from statistics import median_low
 
-from dynamo.core.cluster.detector import Detector, Opinion
 from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.failure_detector import Detector, Opinion
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext

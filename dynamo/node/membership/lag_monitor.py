@@ -15,7 +15,7 @@ from typing import Final
 
 from dynamo.core.cluster.lag import CHECK_INTERVAL_S, DELAY_S_MAX, LagDetector
 from dynamo.core.ids import NodeId
-from dynamo.core.metrics import Gauge, Metric
+from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext

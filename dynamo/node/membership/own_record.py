@@ -17,15 +17,15 @@ import math
 from collections.abc import Mapping
 from dataclasses import replace
 
-from dynamo.core.backoff import next_pause_s
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.membership import MemberRecord, MemberState, member_name
 from dynamo.core.cluster.placement import Seat, SeatState
 from dynamo.core.ids import NodeId
+from dynamo.core.support.backoff import next_pause_s
 from dynamo.errors import HandshakeRefused, StartupError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.clone_check import explain_copy
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.copies import explain_copy
 from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Job, Part

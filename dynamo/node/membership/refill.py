@@ -2,8 +2,8 @@
 
 Such a node does not know what it held. If it and one other node acknowledged a write, a read that
 asks it and a third node could miss the write, although R + W > N. So its answers do not count until
-it has copied what it lacks from every node that it may share keys with (`sync/refiller.py`). The
-disk remembers which nodes are left, because a restart does not bring data back.
+it has copied what it lacks from every node that it may share keys with (`streaming/refiller.py`).
+The disk remembers which nodes are left, because a restart does not bring data back.
 
 A node notices the loss when gossip brings a newer record of itself than its disk has, or when the
 placement says that it held something with another disk.
@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from dynamo.core.ids import Bucket, NodeId, decode_key
-from dynamo.core.quorum import N_MAX
+from dynamo.core.quorums.quorum import N_MAX
 from dynamo.errors import Overloaded, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.storage.engine import Engine, PutRow

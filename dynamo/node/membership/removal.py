@@ -7,9 +7,9 @@ So its name stays removed, and its handshakes are refused (`gate.py`). To serve 
 needs a new name and an empty directory.
 
 A removal needs no majority, so it is also the way out when half of the members are gone for good:
-all that are left decide the next placement together (`core/moves/agreement.py`). So two sides of
+all that are left decide the next placement together (`core/rebalancing/paxos.py`). So two sides of
 a split network can remove each other. They would never meet again, if nodes did not now and then
-dial the last addresses of removed ones (`core/cluster/standing.py` says what follows).
+dial the last addresses of removed ones (`core/cluster/peer_admission.py` says what follows).
 """
 
 import asyncio

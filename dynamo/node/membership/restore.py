@@ -1,4 +1,4 @@
-"""Checks the backup that a node was started on against the others' (`core/backups.py`).
+"""Checks the backup that a node was started on against the others' (`core/cluster/backups.py`).
 
 The node stops if its backup is much older than those of the others. If it is only a little older, a
 move may have ended in between: the node then finds that it serves partitions which it has not
@@ -7,7 +7,7 @@ copied. Their former replicas still have them, so it is refilled from all nodes.
 
 from collections.abc import Callable, Collection
 
-from dynamo.core.backups import NAME, Backup
+from dynamo.core.cluster.backups import NAME, Backup
 from dynamo.core.cluster.placement import Placement
 from dynamo.errors import StartupError
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView

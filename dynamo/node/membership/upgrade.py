@@ -26,7 +26,7 @@ from contextlib import suppress
 from dynamo.core.cluster.facts import LEVEL, Fact
 from dynamo.core.cluster.levels import Program, describe_nodes, level_fact, obstacles_in_words
 from dynamo.core.ids import NodeId, is_node_id
-from dynamo.core.metrics import Gauge, Metric
+from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, LevelTooLow, OutcomeUnknown, StorageError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView

@@ -1,7 +1,7 @@
 """Publishes changes of users, and finds out which nodes have not heard of them."""
 
 from dynamo.core.cluster.facts import Fact, encode_fact
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all

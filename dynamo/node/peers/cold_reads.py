@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from dynamo.core.codec import written_death_ms
+from dynamo.core.encoding.codec import written_death_ms
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Handler, IncomingCall
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES

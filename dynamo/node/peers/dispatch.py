@@ -19,7 +19,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.witnesses import Witnesses
+from dynamo.node.membership.rollback_check import Witnesses
 from dynamo.node.part import Handlers, IncomingCall
 from dynamo.node.peers.cold_reads import handle_when_fetched, waits_for_space
 from dynamo.node.peers.epochs import Epochs

@@ -7,7 +7,7 @@ from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.restore import BackupCheck
-from dynamo.node.membership.witnesses import Witnesses
+from dynamo.node.membership.rollback_check import Witnesses
 from dynamo.node.part import Handler, Handlers, IncomingCall
 from dynamo.node.peers.cold_reads import handle_when_fetched, waits_for_space
 from dynamo.node.peers.epochs import Epochs

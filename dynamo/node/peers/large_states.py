@@ -22,7 +22,7 @@ from typing import Any
 
 from msgspec.structs import astuple
 
-from dynamo.core.codec import clock_of
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
 from dynamo.node.calls import DONE, Send

@@ -9,11 +9,11 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from dynamo.core.cluster.detector import Detector
+from dynamo.core.cluster.failure_detector import Detector
 from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.lineage import Lineage
 from dynamo.core.ids import Address, NodeId
-from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import Count, Gauge, Metric
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView

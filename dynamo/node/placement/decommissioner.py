@@ -1,8 +1,8 @@
 """Decommissions this node, after an operator has told it to leave the cluster.
 
 1. It stays a replica until its partitions have moved. From then on it stores nothing new.
-2. It drops its copies once their replicas confirm them (`sync/orphans.py`), and passes its hints
-   for unreachable nodes on to other nodes.
+2. It drops its copies once their replicas confirm them (`streaming/orphans.py`), and passes its
+   hints for unreachable nodes on to other nodes.
 3. It disconnects its clients, as before any stop (`Node.drain`), and reports that it is empty.
 4. The next placement lists it as gone, and the process exits. Its name stays removed.
 """
@@ -24,7 +24,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
-from dynamo.node.sync.partition_pages import root_of
+from dynamo.node.streaming.partition_inventory import root_of
 from dynamo.rpc.messages.base import Done, Request
 from dynamo.rpc.messages.chunks import StoreCollectionHint
 from dynamo.rpc.messages.replicas import ReplicaPut

@@ -1,4 +1,4 @@
-"""Proposes the placements that are due: admits new nodes and ends moves (`core/moves/due.py`).
+"""Proposes the placements that are due (`next_placement.py`): admits new nodes and ends moves.
 
 The reachable voter with the lowest id does this. It is not a leader: any node can continue from the
 placement, and two at once do no harm. The next voters (*deputies*) check now and then as well,
@@ -14,15 +14,15 @@ from typing import Final
 
 from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.due import due_placement
-from dynamo.core.moves.survey import Survey
+from dynamo.core.rebalancing.move_progress import Survey
+from dynamo.core.rebalancing.next_placement import due_placement
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.placement.planner import Planner
+from dynamo.node.placement.progress_poller import Surveys
 from dynamo.node.placement.proposer import Proposer
-from dynamo.node.placement.surveys import Surveys
 from dynamo.node.tasks import woken
 
 log = logging.getLogger(__name__)

@@ -1,7 +1,7 @@
 """Computes placements off the event loop, since rebalancing a large cluster takes seconds.
 
-The functions of `core/moves/` read only their arguments, so a thread can run them. The cluster may
-change meanwhile; `Proposer.decide` then refuses the result.
+The functions of `core/rebalancing/` read only their arguments, so a thread can run them. The
+cluster may change meanwhile; `Proposer.decide` then refuses the result.
 """
 
 import asyncio

@@ -11,21 +11,21 @@ from typing import Final
 
 import msgspec
 
+from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.placement import Placement, SeatState
-from dynamo.core.features import Feature
-from dynamo.core.moves import transitions
-from dynamo.core.moves.changes import Changes, check_can_decide, planned_placement
-from dynamo.core.moves.due import lacks_counts
-from dynamo.core.moves.report import MoveStatus, Preview, preview_of, status_of
-from dynamo.core.moves.survey import Survey
-from dynamo.core.moves.waves import in_waves
+from dynamo.core.rebalancing import transitions
+from dynamo.core.rebalancing.changes import Changes, check_can_decide, planned_placement
+from dynamo.core.rebalancing.move_progress import Survey
+from dynamo.core.rebalancing.next_placement import lacks_counts
+from dynamo.core.rebalancing.report import MoveStatus, Preview, preview_of, status_of
+from dynamo.core.rebalancing.waves import in_waves
 from dynamo.errors import BadRequest, Overloaded, PlacementPassed
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.placement.planner import Planner
+from dynamo.node.placement.progress_poller import Surveys
 from dynamo.node.placement.proposer import Proposer
-from dynamo.node.placement.surveys import Surveys
 from dynamo.rpc.messages.placement import PlanHeld, ReadPlan
 
 PLANS_MAX: Final = 64

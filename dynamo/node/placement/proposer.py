@@ -1,4 +1,4 @@
-"""Runs the vote on the next placement (`core/moves/agreement.py`), and publishes the result."""
+"""Runs the vote on the next placement (`core/rebalancing/paxos.py`), and publishes the result."""
 
 import asyncio
 import logging
@@ -7,8 +7,8 @@ from typing import Final
 from dynamo.core.cluster.facts import decode_fact, encode_fact
 from dynamo.core.cluster.placement import Placement, decode_placement
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.agreement import Ballot, Proposal, Vote
-from dynamo.core.quorum import majority
+from dynamo.core.quorums.quorum import majority
+from dynamo.core.rebalancing.paxos import Ballot, Proposal, Vote
 from dynamo.errors import DynamoError, OutcomeUnknown, PlacementPassed
 from dynamo.node.calls import Send, committed, fan_out
 from dynamo.node.context import NodeContext

@@ -1,9 +1,11 @@
-"""This node's votes on placements (`core/moves/agreement.py`). They are on disk before they count.
+"""This node's votes on placements (`core/rebalancing/paxos.py`).
+
+They are on disk before they count.
 
 The disk has a random id, which the placement lists for each member. A node that lost its disk draws
 another one. So the others know that it has forgotten its votes, and it knows that it has lost data.
 A node that has started may have forgotten votes without knowing it, if its disk was rolled back. So
-it votes like one that lost its disk until it has enough witnesses (`membership/witnesses.py`).
+it votes like one that lost its disk until it has enough witnesses (`membership/rollback_check.py`).
 """
 
 import contextlib
@@ -12,7 +14,7 @@ from typing import Final
 from dynamo.core.cluster.facts import decode_fact
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.agreement import (
+from dynamo.core.rebalancing.paxos import (
     Ballot,
     Promises,
     Vote,
@@ -24,7 +26,7 @@ from dynamo.errors import CodecError, Overloaded, PlacementPassed, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
-from dynamo.node.membership.witnesses import Witnesses
+from dynamo.node.membership.rollback_check import Witnesses
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.placement import AskVote, VoteGiven
 from dynamo.storage.engine import Engine, OnCommit, PutRow

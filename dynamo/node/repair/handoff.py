@@ -29,16 +29,16 @@ from functools import partial
 from itertools import accumulate
 
 from dynamo.core.chunks.heads import roots_of
-from dynamo.core.codec import clock_of
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.holdings import HintsWaited
+from dynamo.core.reports.local_copies import HintsWaited
 from dynamo.errors import DynamoError, Overloaded, PeerError
 from dynamo.node.calls import Send, has
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
-from dynamo.node.sync.state_puller import UNIT_BYTES
+from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.replicas import ReplicaPut

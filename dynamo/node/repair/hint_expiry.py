@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from dynamo.core.codec import clock_of, decode_clock
+from dynamo.core.encoding.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted, DynamoError, Overloaded
 from dynamo.node.calls import Send, call, give

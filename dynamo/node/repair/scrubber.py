@@ -17,7 +17,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import Count, Gauge, Metric
 from dynamo.errors import DynamoError, StorageError
 from dynamo.node.calls import committed
 from dynamo.node.pacing import Pacer

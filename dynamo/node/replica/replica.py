@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from dynamo.core.chunks.heads import roots_of
-from dynamo.core.codec import clock_of
-from dynamo.core.conflicts import Liveness, liveness
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId, is_node_id
-from dynamo.core.quorum import Conflicts
+from dynamo.core.objects.conflicts import Liveness, liveness
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import (
     BadRequest,
     Corrupted,

@@ -1,4 +1,4 @@
-"""Counts the writes that buckets without siblings hide, by the rule of `core/hidden_writes.py`."""
+"""Counts the writes that buckets without siblings hide (`core/objects/hidden_writes.py`)."""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -6,14 +6,14 @@ from typing import NamedTuple
 
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.hidden_writes import hidden_by_merge
 from dynamo.core.ids import Key, decode_key
-from dynamo.core.metrics import Count, Metric
-from dynamo.core.quorum import Conflicts
+from dynamo.core.objects.hidden_writes import hidden_by_merge
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.reports.fields import name_of
 from dynamo.core.reports.hidden_writes import BUCKETS_MAX, KEPT_S, NodeHiddenWrites
-from dynamo.core.siblings import Siblings
+from dynamo.core.support.metrics import Count, Metric
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import CodecError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part

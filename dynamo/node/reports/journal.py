@@ -4,8 +4,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.core.cluster.detector import Opinion
 from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.failure_detector import Opinion
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.facts import ROLLBACK_COUNTERS
 from dynamo.core.reports.gossip import LearnedChange, change_id, change_text

@@ -6,7 +6,7 @@ The counts are sampled once a second, so the code that counts does no extra work
 from collections import deque
 from collections.abc import Iterable
 
-from dynamo.core.metrics import Count, Metric
+from dynamo.core.support.metrics import Count, Metric
 
 MINUTE_S = 60
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import Count, Gauge, Metric
 
 _LOAD_UNIT: Final = 256
 _STATM: Final = Path("/proc/self/statm")

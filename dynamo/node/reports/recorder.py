@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from dynamo.core.metrics import Histogram, Metric
 from dynamo.core.reports.history import STEP_MS, STEPS, NodeStep
-from dynamo.core.reports.vitals import CURRENT_S, Counts, Latencies
+from dynamo.core.reports.node_health import CURRENT_S, Counts, Latencies
+from dynamo.core.support.metrics import Histogram, Metric
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Stats
 

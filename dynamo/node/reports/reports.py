@@ -11,13 +11,19 @@ from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import hash_of
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, type_prefix
-from dynamo.core.moves.report import MoveStatus
+from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.core.reports.dots import Origins
 from dynamo.core.reports.gossip import Belief, Gossip
 from dynamo.core.reports.hidden_writes import HiddenWrites, NodeHiddenWrites, add_up_hidden_writes
 from dynamo.core.reports.history import History, NodeStep, history_of
 from dynamo.core.reports.key_copies import Excerpt, KeyCopies, copies_of
 from dynamo.core.reports.keyspace import KeyCount, KeySample, extrapolate_count
+from dynamo.core.reports.node_health import (
+    Moving,
+    NodeHealth,
+    Situation,
+    Vitals,
+)
 from dynamo.core.reports.partitions import (
     Partitions,
     buckets_in_use,
@@ -29,21 +35,15 @@ from dynamo.core.reports.partitions import (
 )
 from dynamo.core.reports.traffic import NodeTraffic, Traffic, traffic_of
 from dynamo.core.reports.verdict import Health, judge
-from dynamo.core.reports.vitals import (
-    Moving,
-    NodeHealth,
-    Situation,
-    Vitals,
-)
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Job, Part
 from dynamo.node.reports.journal import Journal
 from dynamo.node.reports.keyspace import KeySampler
-from dynamo.node.reports.own import OwnReports
+from dynamo.node.reports.local_reports import OwnReports
 from dynamo.node.reports.report_requests import ANSWER_S_MAX, ReportRequests
-from dynamo.node.reports.shared import SingleFlight
+from dynamo.node.reports.single_flight import SingleFlight
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.coordinator import Coordinator
 

@@ -16,8 +16,8 @@ from typing import Final, TypeVar
 
 from dynamo.core.cluster.ring import Slot, hash_of
 from dynamo.core.ids import Key, decode_key, encode_key
-from dynamo.core.metrics import Count, Metric
 from dynamo.core.receipts import encode_receipt, version_tag
+from dynamo.core.support.metrics import Count, Metric
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.node.calls import DONE, Send
 from dynamo.node.context import NodeContext

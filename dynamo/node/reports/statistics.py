@@ -8,7 +8,7 @@ from importlib.metadata import version
 from typing import Final
 
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.metrics import Metric, values_by_name
+from dynamo.core.support.metrics import Metric, values_by_name
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.links import Links

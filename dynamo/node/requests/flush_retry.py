@@ -1,4 +1,4 @@
-"""Retries a request if its bucket was flushed meanwhile (`core/generations.py`).
+"""Retries a request if its bucket was flushed meanwhile (`core/objects/generations.py`).
 
 What the first attempt has written is flushed, so a write does not count twice. The second attempt
 is a key request of its own, because late replies to the first still use the first request's key and
@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from dynamo.core.generations import Generations
+from dynamo.core.objects.generations import Generations
 from dynamo.errors import DynamoError
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest, WriteRequest
 

@@ -11,23 +11,23 @@ import msgspec
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.codec import decode_siblings
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
+from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
-from dynamo.core.metrics import Count, Gauge, Metric
-from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
-from dynamo.node.stores.inflow import Inflow
-from dynamo.node.stores.watch import RemovalTracker
+from dynamo.node.stores.catch_up import Inflow
+from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.promises import PromiseStore
-from dynamo.storage.terms import TermIndex
+from dynamo.storage.secondary_index import TermIndex
 from dynamo.storage.tombstones import TombstoneStore
 from dynamo.storage.trees import MerkleTrees
 

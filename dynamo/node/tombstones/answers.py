@@ -5,15 +5,15 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
-from dynamo.core.codec import clock_of
-from dynamo.core.deaths import is_collectable
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import check_encoded_key
+from dynamo.core.objects.dead_keys import is_collectable
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.stores.removal_tracker import ProcessTimestamp
 from dynamo.node.stores.stores import Stores
-from dynamo.node.stores.watch import ProcessTimestamp
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,

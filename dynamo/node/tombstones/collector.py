@@ -18,7 +18,8 @@ the value can be in flight, and only then do A, B and C remove the key.
                nothing in them, and has nothing been removed? Nodes that cannot confirm this are
                asked about each key
     collect    the primaries collect the key if they still hold just this tombstone; this node last.
-               For some seconds they do not take it back from each other (`storage/collected.py`)
+               For some seconds they do not take it back from each other
+               (`storage/recently_collected.py`)
 
 So a key costs two messages to each of its primaries and one commit there, all shared with 200 other
 keys, regardless of the number of nodes. It needs no memory while it waits.
@@ -32,9 +33,9 @@ last. Between them are two *waits*, in each of which the clock of every node adv
 1. Disks. After the end of the first round, no node can read a stale copy from its disk. When it is
    asked after the last round, each node holds nothing but the tombstone, and has removed no value
    since it received the question of the first round. It knows this because it records the time
-   whenever a value is deleted or dropped, or a hint is removed (`stores/watch.py`). Everything that
-   it had begun to store or drop before the question is on disk before its answer, which waits for a
-   commit.
+   whenever a value is deleted or dropped, or a hint is removed (`stores/removal_tracker.py`).
+   Everything that it had begun to store or drop before the question is on disk before its answer,
+   which waits for a commit.
 2. Memory. So a process with a stale copy in memory has had or requested it since before the end of
    the first round, and so since before its answer to the next round. It sends to others what it has
    read within S (`write.py`, `read.py`), a large state takes up to S more (`large_states.py`). So
@@ -64,12 +65,12 @@ last. Between them are two *waits*, in each of which the clock of every node adv
    tombstone may spread again, and is collected again. Writes made meanwhile get dots above all dots
    that the tombstone covers (`Siblings.write`).
 
-A state whose values have all expired is collected in the same way (`expired.py`), and "tombstone"
-above stands for it too. Each write of a state that can expire is recorded as in step 1, so most
-keys have long been quiet when they expire. No step reads a wall clock. The time only says whether a
-state is dead, and each primary judges that for itself, so one wrong clock destroys nothing.
-Collecting a state is not recorded as a removal: all primaries have found it dead, so a copy that is
-still in flight is a remaining tombstone as in step 9.
+A state whose values have all expired is collected in the same way (`expired_keys.py`), and
+"tombstone" above stands for it too. Each write of a state that can expire is recorded as in step 1,
+so most keys have long been quiet when they expire. No step reads a wall clock. The time only says
+whether a state is dead, and each primary judges that for itself, so one wrong clock destroys
+nothing. Collecting a state is not recorded as a removal: all primaries have found it dead, so a
+copy that is still in flight is a remaining tombstone as in step 9.
 
 A primary that is short of space may hold nothing instead of the tombstone. The steps hold for it as
 for a node that is no replica. So two full nodes or regions do not wait for each other's space.
@@ -78,7 +79,8 @@ The proof does not cover a disk that returns to an older state: a node restored 
 is older than the collection, or a machine that loses what its disk had confirmed. Such a node must
 be started with an empty disk instead.
 
-Keys that other regions have too need a wider proof (`node/extensions/regions/proof.py`).
+Keys that other regions have too need a wider proof
+(`node/extensions/regions/tombstone_collection.py`).
 
 It follows that a node which sends on a state that was read from a disk must do so within S, or keep
 the state on its disk until it has arrived.
@@ -90,8 +92,8 @@ from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
-from dynamo.core.deaths import death_ms
-from dynamo.core.expiry import NEVER_MS
+from dynamo.core.expiry.expiry_times import NEVER_MS
+from dynamo.core.objects.dead_keys import death_ms
 from dynamo.core.reports.tombstones import Tombstones as TombstoneReport
 from dynamo.core.reports.tombstones import TombstoneTally, WaitingKeys
 from dynamo.errors import DynamoError, StorageError
@@ -283,7 +285,7 @@ class TombstoneCollector(Part):
                 continue
             # A pass over millions of keys must switch to each newly settled clock round. Compared
             # with an old round, writes of other keys or a restart make every key look recently
-            # changed (`stores/watch.py`).
+            # changed (`stores/removal_tracker.py`).
             for proof, check in [*checks.items()]:
                 if check is None or check.settled is not (proof or self._rounds).settled:
                     await finish(proof)

@@ -16,7 +16,7 @@ from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.stores.watch import ProcessTimestamp
+from dynamo.node.stores.removal_tracker import ProcessTimestamp
 from dynamo.rpc.messages.tombstones import TombstoneClock, TombstoneRound
 
 ROUNDS_PER_WAIT: Final = 10

@@ -9,8 +9,8 @@ from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
 from dynamo.api.logins import LOG_PAUSE_S, ConnectionOrigin, LoginCredentials
-from dynamo.api.pace import WorkBudget
 from dynamo.api.pops import Waiter
+from dynamo.api.work_budget import WorkBudget
 from dynamo.core.commands.channels import Topic
 from dynamo.core.commands.command import Words
 from dynamo.core.commands.replies import Reply, Several

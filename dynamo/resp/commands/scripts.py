@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Sequence
 from typing import Final
 
-from dynamo.api.announcements import withheld_error
+from dynamo.api.pipeline_order import withheld_error
 from dynamo.core.commands.command import SYNTAX, CommandPlan, Words, integer
 from dynamo.core.commands.replies import OK, Encoded, Failure, Reply, unsupported
 from dynamo.core.commands.scripts import NOT_COMPILED

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from dynamo.api.announcements import withheld_error
+from dynamo.api.pipeline_order import withheld_error
 from dynamo.api.pubsub import Delivery, Recipient
 from dynamo.core.commands import channels
 from dynamo.core.commands.channels import SENTINEL_CHANNELS, SENTINEL_EVENTS, Topic

@@ -2,37 +2,37 @@
 
 # Importing a module enters its messages in the tables by which frames are decoded.
 from dynamo.rpc.messages import (
+    anti_entropy,
+    blocking_pops,
     chunks,
     coverage,
     generations,
     members,
     membership,
-    ordering,
+    paxos,
     placement,
     pubsub,
     regions,
     replicas,
     reports,
     space,
-    sync,
     tombstones,
-    waiting,
 )
 
 __all__ = [
+    "anti_entropy",
+    "blocking_pops",
     "chunks",
     "coverage",
     "generations",
     "members",
     "membership",
-    "ordering",
+    "paxos",
     "placement",
     "pubsub",
     "regions",
     "replicas",
     "reports",
     "space",
-    "sync",
     "tombstones",
-    "waiting",
 ]

@@ -66,7 +66,7 @@ class Awaits(enum.Enum):
             fetched from the disk (`node/peers/cold_reads.py`).
         STATES: their states; only their clocks if the request says `version_only`.
         WITNESSES: it compares or copies data for repair, so a node that is being refilled neither
-            sends nor answers it without witnesses (`node/membership/witnesses.py`).
+            sends nor answers it without witnesses (`node/membership/rollback_check.py`).
     """
 
     NOTHING = enum.auto()

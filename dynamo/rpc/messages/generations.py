@@ -1,4 +1,4 @@
-"""Flushes of buckets (`core/generations.py`)."""
+"""Flushes of buckets (`core/objects/generations.py`)."""
 
 from dynamo.rpc.messages.base import Awaits, EpochCheck, Items, Reply, Request, reply, request
 
@@ -33,7 +33,7 @@ class GenerationHeld(Reply):
 class RegionGeneration(Request[GenerationHeld]):
     """Asks another region to store a bucket's generation number (`Flusher.answer`).
 
-    FLUSHDB empties a bucket by starting a new generation (`core/generations.py`).
+    FLUSHDB empties a bucket by starting a new generation (`core/objects/generations.py`).
 
     Attributes:
         origin: the id of the shared bucket.

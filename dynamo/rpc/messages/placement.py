@@ -58,7 +58,7 @@ class AskVote(Request[VoteGiven]):
 
     Attributes:
         epoch: the epoch of the current placement.
-        number: with `by` the ballot (`core/moves/agreement.py`).
+        number: with `by` the ballot (`core/rebalancing/paxos.py`).
         by: the node that proposes.
         placement: the encoded fact to accept; b"" in the first phase.
     """
@@ -71,7 +71,7 @@ class AskVote(Request[VoteGiven]):
 
 @reply(97)
 class PlanHeld(Reply):
-    """The changes of a plan in JSON (`core/moves/changes.py`); b"" if the node did not make it."""
+    """A plan's changes in JSON (`core/rebalancing/changes.py`); b"" if the node did not make it."""
 
     changes: bytes
 
@@ -85,7 +85,7 @@ class ReadPlan(Request[PlanHeld]):
 
 @reply(86)
 class ProgressMade(Reply):
-    """A node's part in the current move, encoded (`core/moves/survey.py`)."""
+    """A node's part in the current move, encoded (`core/rebalancing/move_progress.py`)."""
 
     progress: bytes
 

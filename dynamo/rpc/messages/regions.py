@@ -9,6 +9,7 @@ Release 0.3.0 skips the fields that have a default here, and does not send them.
 
 from msgspec import field
 
+from dynamo.rpc.messages.anti_entropy import DigestsHeld
 from dynamo.rpc.messages.base import (
     ANY_EPOCH,
     Awaits,
@@ -21,7 +22,6 @@ from dynamo.rpc.messages.base import (
     request,
 )
 from dynamo.rpc.messages.replicas import CopyHeld
-from dynamo.rpc.messages.sync import DigestsHeld
 from dynamo.rpc.messages.tombstones import TombstonesKept
 
 
@@ -285,7 +285,7 @@ class InnerActors(Reply):
 
 @request(171, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionInner(Request[InnerActors]):
-    """Asks for the actors created while a region was paused (`regions/pauses.py`).
+    """Asks for the actors created while a region was paused (`regions/actor_renewal.py`).
 
     `seal` identifies the pause.
     """

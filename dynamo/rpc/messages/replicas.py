@@ -68,7 +68,7 @@ class ReplicaGet(Request[CopyHeld]):
         stands_in_for: read the hint for this node; "" for the peer's own copy.
         version_only: answer with the clock instead of the whole state.
         epoch: the epoch of the sender's placement.
-        ballot: the Paxos ballot of a linearizable update (`node/extensions/ordering/`); b"" if the
+        ballot: the Paxos ballot of a linearizable update (`node/extensions/paxos/`); b"" if the
             read needs no Paxos promise.
     """
 
@@ -88,7 +88,7 @@ class ReplicaPut(Request[Done]):
         state: encoded siblings.
         stands_in_for: store the state as a hint for this node; "" for the peer's own copy.
         epoch: the epoch of the sender's placement.
-        stamp: the ordering stamp of a linearizable update (`node/extensions/ordering/`); b"" if the
+        stamp: the ordering stamp of a linearizable update (`node/extensions/paxos/`); b"" if the
             write is not checked against the peer's Paxos promises.
     """
 

@@ -12,7 +12,7 @@ from typing import Annotated
 import msgspec
 
 from dynamo.core.cluster.levels import Program
-from dynamo.core.cluster.standing import MembershipStatement
+from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.facts import RegionFacts
 from dynamo.core.regions.region_config import Name, RegionId

@@ -9,11 +9,11 @@ import ssl
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from dynamo.config import NodeConfig, is_loopback
 from dynamo.core.ids import Address
 from dynamo.core.regions.region_config import Card
 from dynamo.errors import ConfigError
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory, TcpWire, Wire
+from dynamo.settings.schema import NodeConfig, is_loopback
 from dynamo.tls.certificates import Certificates
 from dynamo.tls.regions import RegionTrust, authority_until_s, renewed_authority
 

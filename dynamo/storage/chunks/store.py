@@ -11,7 +11,7 @@ from dynamo.errors import StorageError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkTable, KeyChunks, Roots
 from dynamo.storage.chunks.rows import row_prefix
-from dynamo.storage.companions import UNREAD, ObjectChange, OnQueued
+from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
 from dynamo.storage.engine import Engine, Operation, RemovalBatch
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, unseal

@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core.backups import Backup
+from dynamo.core.cluster.backups import Backup
 from dynamo.errors import StartupError
 
 BACKUP_FILE: Final = "backup.json"

@@ -9,7 +9,8 @@
       processes/    with `dynamo serve --processes`: the data directories 2/, 3/, ... of the others
 
 A new directory gets its format file first. So a directory that has files but no format file belongs
-to another program, and is left alone. Actors are not stored, for the reason in `core/actors.py`.
+to another program, and is left alone. Actors are not stored, for the reason in
+`core/versioning/actors.py`.
 """
 
 import fcntl
@@ -26,7 +27,7 @@ import lmdb
 from dynamo.core.cluster.lineage import OF_FORMAT_2
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError, StorageError
-from dynamo.process.private_files import DIRECTORY_MODE
+from dynamo.files.private_files import DIRECTORY_MODE
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_SPACE_CODES, sync_directory, write_durably
 from dynamo.storage.disk.lineage import LineageFile

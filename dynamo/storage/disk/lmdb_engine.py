@@ -19,8 +19,8 @@ from typing import Final, Literal, TypeVar
 
 import lmdb
 
-from dynamo.config import MAP_BYTES_UNLIMITED
 from dynamo.errors import Corrupted, StartupError, StorageError
+from dynamo.settings.schema import MAP_BYTES_UNLIMITED
 from dynamo.storage.commits import CommitQueue, QueuedCommit
 from dynamo.storage.disk.cached_keys import CachedKeys
 from dynamo.storage.disk.lmdb_check import DATA_FILE, REMEDY

@@ -19,8 +19,8 @@ from typing import Final
 
 import lmdb
 
-from dynamo.config import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED
 from dynamo.errors import NoRoom
+from dynamo.settings.schema import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_SPACE_CODES
 

@@ -2,8 +2,8 @@
 
 from typing import NamedTuple
 
-from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
-from dynamo.core.siblings import Siblings
+from dynamo.core.encoding.codec import clock_of, decode_siblings, encode_siblings
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest
 
 

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.errors import HintsFull
 from dynamo.storage.hints.hint_totals import HintTotals

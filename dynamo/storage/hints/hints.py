@@ -19,7 +19,7 @@ from functools import partial
 from itertools import islice, starmap
 from typing import Final, Literal, NamedTuple
 
-from dynamo.core.codec import clock_of, decode_siblings
+from dynamo.core.encoding.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError, if_unused
 from dynamo.storage.commits import fits_in_queue

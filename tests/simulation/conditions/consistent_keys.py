@@ -14,10 +14,10 @@ from collections import Counter
 from contextlib import suppress
 
 from chaos.simulation.process import ProcessDied
-from dynamo.core.codec import decode_siblings
-from dynamo.core.conflicts import visible_values
 from dynamo.core.dumps.contents import PageGiven, Selection
-from dynamo.core.quorum import Conflicts
+from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import DynamoError
 from tests.simulation.conditions.http_ports import Reply, bucket_path_of, path_of
 from tests.simulation.conditions.register import ANY_VALUE, Call, Version, broken_rules

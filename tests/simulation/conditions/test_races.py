@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.world import Options
-from dynamo.core.moves.changes import Changes
+from dynamo.core.rebalancing.changes import Changes
 from tests.planted.condition_bugs import any_primary_decides, clocks_decide_after_check
 from tests.simulation.conditions.clients import with_bucket_types
 from tests.simulation.conditions.races import RACE_TYPES, RaceClients

@@ -12,7 +12,7 @@ from functools import partial
 
 from chaos.simulation.world import until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.codec import decode_context
+from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
 from tests.simulation.features.clients import FeatureClients

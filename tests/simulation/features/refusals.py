@@ -13,7 +13,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Update
 from dynamo.core.ids import Key
-from dynamo.core.reports.vitals import CURRENT_S
+from dynamo.core.reports.node_health import CURRENT_S
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, OutOfSpace
 from tests.simulation.features.clients import FeatureClients

@@ -3,14 +3,14 @@
 skipped    the key is restored or named as a conflict: no delete here has seen that value
 """
 
-from dynamo.core.codec import encode_siblings
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import Add, PushElements, SetText, Update
+from dynamo.core.datatypes.update_context import Moment
 from dynamo.core.datatypes.updates import state_after_update
 from dynamo.core.dumps.contents import DumpOrigin, PageGiven
+from dynamo.core.encoding.codec import encode_siblings
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.siblings import EMPTY
+from dynamo.core.versioning.siblings import EMPTY
 from tests.simulation.features.clients import FeatureClients
 
 DATABASE = 11

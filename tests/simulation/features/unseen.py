@@ -15,12 +15,12 @@ from dataclasses import replace
 
 from chaos.simulation.process import ProcessDied
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.codec import decode_context
-from dynamo.core.conditions import ONLY_CREATES
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Remove, Update
+from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
+from dynamo.core.versioning.conditions import ONLY_CREATES
 from dynamo.errors import DynamoError
 from tests.simulation.features.clients import FeatureClients
 

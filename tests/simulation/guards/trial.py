@@ -12,8 +12,8 @@ from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
-from dynamo.config import ClusterConfig
 from dynamo.core.cluster.lag import PROBATION_S_MAX
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.guards.clients import CLIENTS, SLOPPY_DATABASE, TYPES
 from tests.simulation.guards.triggers import Triggers
 from tests.simulation.support.scenario import in_world

@@ -6,7 +6,7 @@ from statistics import median_low
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
-from dynamo.core.moves.changes import Changes
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.errors import DynamoError
 from tests.simulation.support.reshaping import changed
 

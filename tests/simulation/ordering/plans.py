@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
-from dynamo.config import ClusterConfig
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.ordering.keys import LINEARIZABLE_READS, MIXES, PLAIN_READS
 from tests.simulation.ordering.messages import MessageFaults
 

@@ -27,13 +27,13 @@ from functools import partial
 
 from chaos.simulation.world import until
 from dynamo.api.databases import DATABASES
-from dynamo.config import ClusterConfig
-from dynamo.core.deaths import is_dead
 from dynamo.core.ids import encode_key
-from dynamo.core.moves.changes import Changes
+from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.errors import PeerLost, PeerUnreachable
 from dynamo.node.calls import committed
-from dynamo.rpc.messages.ordering import EndTerm, ReadPromises
+from dynamo.rpc.messages.anti_entropy import ReadStates
+from dynamo.rpc.messages.paxos import EndTerm, ReadPromises
 from dynamo.rpc.messages.replicas import (
     ForwardUpdate,
     ReplicaGet,
@@ -41,8 +41,8 @@ from dynamo.rpc.messages.replicas import (
     ReplicaPut,
     ReplicaPuts,
 )
-from dynamo.rpc.messages.sync import ReadStates
 from dynamo.rpc.peers import Peers
+from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
 from tests.simulation.ordering.keys import (

@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.links import LatencyProfile
 from dynamo.api.databases import DATABASES
-from dynamo.core.moves.changes import Changes
+from dynamo.core.rebalancing.changes import Changes
 from tests.simulation.ordering.pasts import LOOSE
 from tests.simulation.ordering.plans import OrderingPlan
 from tests.simulation.support.checks import Outcome

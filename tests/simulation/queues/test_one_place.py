@@ -12,7 +12,7 @@ from dynamo.api.renames import Rename
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
 from dynamo.errors import DynamoError
-from dynamo.node.extensions.ordering.holds import HOLD_S_MAX
+from dynamo.node.extensions.paxos.rename_locks import HOLD_S_MAX
 from tests.simulation.support.redis_clients import Error, RedisConnection, send
 from tests.simulation.test_promises import KEY, THREE, say, story
 

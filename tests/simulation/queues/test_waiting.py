@@ -7,9 +7,9 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
-from dynamo.core.moves.changes import Changes
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.errors import PeerLost
-from dynamo.node.extensions.waiting.wait_queues import LEASE_S, WaitQueues
+from dynamo.node.extensions.blocking_pops.wait_queues import LEASE_S, WaitQueues
 from dynamo.rpc.messages.replicas import ForwardUpdate
 from dynamo.rpc.peers import Peers
 from dynamo.storage.tables import Table

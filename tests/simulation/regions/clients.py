@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from chaos.simulation.process import ProcessDied
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Remove, SetText
+from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
-from dynamo.core.session_tokens import SessionState
 from dynamo.errors import BadRequest, DynamoError
 from tests.simulation.regions.globe import cart, redis
 

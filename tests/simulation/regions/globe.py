@@ -9,13 +9,13 @@ from itertools import permutations, product
 
 from chaos.simulation.links import Bottleneck, Cut, LatencyProfile
 from chaos.simulation.world import Options, World, until
-from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.operations import Update
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
 from dynamo.core.values import Value
 from dynamo.rpc.regions.wire import PlainRegionWire
+from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import JudgedWorld
 

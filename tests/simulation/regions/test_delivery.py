@@ -10,7 +10,7 @@ from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.regions.region_config import ShareStage
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.extensions.regions.sending import anti_entropy
-from dynamo.node.sync.new_replicas import IncomingMoves
+from dynamo.node.streaming.new_replicas import IncomingMoves
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of
 
 pytestmark = pytest.mark.simulation

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.core.session_tokens import SessionState
+from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.errors import DeadlineExceeded
 from tests.simulation.regions.globe import cart, on_globe, options_of
 

@@ -10,9 +10,9 @@ from dynamo.api.api import Api
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Delete, Script, SetText, Touch
 from dynamo.core.dumps.contents import Selection
+from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.regions.changes import Sharing
-from dynamo.core.session_tokens import SessionState
 from dynamo.core.users.changes import UserChange
 from dynamo.errors import BadRequest, DeadlineExceeded, NotReady
 from dynamo.node.extensions.regions.link import RegionLink

@@ -14,8 +14,8 @@ from itertools import permutations
 from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import until
-from dynamo.core.deaths import is_dead
-from dynamo.core.moves.changes import Changes
+from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.errors import DynamoError
 from dynamo.storage.tree_index import state_digest
 from tests.simulation.regions.channels import ChannelClients

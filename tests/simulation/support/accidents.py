@@ -14,7 +14,7 @@ from dataclasses import replace
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import SUPERVISED_S, World, until
-from dynamo.core.quorum import WriteQuorum
+from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import key_of, put
 

@@ -6,10 +6,10 @@ piles     in a bucket that shows the newest, it has replaced what its coordinato
 """
 
 from chaos.simulation.world import World
-from dynamo.core.codec import decode_siblings, decode_value
+from dynamo.core.encoding.codec import decode_siblings, decode_value
 from dynamo.core.ids import NodeId, encode_key
-from dynamo.core.quorum import WriteQuorum
-from dynamo.core.siblings import EMPTY
+from dynamo.core.quorums.quorum import WriteQuorum
+from dynamo.core.versioning.siblings import EMPTY
 from tests.simulation.support.asking import key_of, name_of, seen_in
 from tests.simulation.support.checks import Write
 from tests.simulation.support.copies import held, primaries

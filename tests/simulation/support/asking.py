@@ -8,11 +8,11 @@ from chaos.simulation.world import World
 from dynamo.api.bulk import BulkRequests
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.conflicts import visible_values
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.siblings import Context, Siblings
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Context, Siblings
 from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import Coordinator, WriteResult
 

@@ -5,7 +5,7 @@ from contextlib import contextmanager, suppress
 from unittest.mock import patch
 
 from chaos.simulation.world import until
-from dynamo.core.chunks import forest
+from dynamo.core.chunks import workspace
 from dynamo.core.chunks.chunk import children_of
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.datatypes import bulk
@@ -67,7 +67,7 @@ async def lasting_wrong_chunks(*worlds):
 def small_chunks(leaf_bytes, slice_chunks=key_chunks.SLICE_CHUNKS, cache_bytes=2**24):
     """While this lasts, a few members make a large collection, and a few chunks a page."""
     with (
-        patch.object(forest, "LEAF_BYTES", leaf_bytes),
+        patch.object(workspace, "LEAF_BYTES", leaf_bytes),
         patch.object(key_chunks, "SLICE_CHUNKS", slice_chunks),
         patch.object(cache, "CACHE_BYTES_MAX", cache_bytes),
         patch.object(cache, "DECODED_BYTES_MAX", cache_bytes // 8),
@@ -79,11 +79,11 @@ def small_chunks(leaf_bytes, slice_chunks=key_chunks.SLICE_CHUNKS, cache_bytes=2
 def chunks_of_seed(seed):
     """The sizes that a seed of the swarm draws. With most, nearly all collections are chunked."""
     rng = random.Random(f"{seed}/chunks")
-    leaf_bytes = rng.choice((8, forest.LEAF_BYTES, 24, 64, forest.LEAF_BYTES))
+    leaf_bytes = rng.choice((8, workspace.LEAF_BYTES, 24, 64, workspace.LEAF_BYTES))
     pauses_often = rng.random() < 0.25
     with (
         small_chunks(leaf_bytes, rng.choice((16, 128)), rng.choice((2**18, 2**24))),
-        patch.object(forest, "SLICE_STEPS", 100 if pauses_often else forest.SLICE_STEPS),
+        patch.object(workspace, "SLICE_STEPS", 100 if pauses_often else workspace.SLICE_STEPS),
         patch.object(rewrite, "BATCH_MEMBERS", 2 if pauses_often else rewrite.BATCH_MEMBERS),
         patch.object(bulk, "AT_ONCE_MAX", 4 if pauses_often else bulk.AT_ONCE_MAX),
     ):

@@ -3,10 +3,10 @@
 from collections.abc import Iterable
 
 from chaos.simulation.world import World
-from dynamo.core.codec import clock_of
-from dynamo.core.deaths import is_dead
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.merkle import digest_of
+from dynamo.core.objects.dead_keys import is_dead
 from dynamo.node.node import Node
 from dynamo.storage.records import PARTITION_BYTES
 from dynamo.storage.tables import Table

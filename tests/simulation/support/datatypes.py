@@ -14,12 +14,12 @@ from unittest.mock import patch
 
 from chaos.simulation.process import ProcessDied
 from dynamo.core.chunks.chunk import decode_chunk
-from dynamo.core.chunks.forest import Forest
+from dynamo.core.chunks.workspace import Forest
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.operations import Add, AddInteger, Remove, SetText, Update
 from dynamo.core.ids import encode_key
-from dynamo.core.quorum import Conflicts
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import ChunksMissing, DynamoError
 from tests.simulation.support.asking import get, key_of
 from tests.simulation.support.checks import Outcome, Violation
@@ -164,7 +164,7 @@ class DatatypeClients:
         return None, None
 
     def _value(self, name, state):
-        with patch("dynamo.core.chunks.forest.SLICE_STEPS", 10**9):
+        with patch("dynamo.core.chunks.workspace.SLICE_STEPS", 10**9):
             return value_in(state, Forest(_ChunksAnywhere(self._world, key_of(name))))
 
     async def _ask(self, what, request):

@@ -14,12 +14,12 @@ from chaos.simulation.world import World
 from dynamo.api.bulk import ObjectDelete, ObjectPut
 from dynamo.api.objects import DeleteResult, PutResult
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.compression import BODY_BYTES_MIN
+from dynamo.core.encoding.compression import BODY_BYTES_MIN
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.siblings import Siblings
+from dynamo.core.objects.views import ObjectView
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
-from dynamo.core.views import ObjectView
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, DynamoError
 from tests.simulation.support.acknowledged import (
     check_copies,

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World
 from dynamo.core.ids import Bucket, NodeId
-from dynamo.core.quorum import WriteQuorum
+from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import BUCKET
 from tests.simulation.support.checks import Outcome, Violation

@@ -17,10 +17,10 @@ from pathlib import Path
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.settings.schema import ClusterConfig, NodeConfig
 from tests.simulation.features.table import FEATURES
 from tests.simulation.keys.plans import KeyPlan
 from tests.simulation.support.accidents import ROLLBACKS, STRANGER

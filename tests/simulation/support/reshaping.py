@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import until
 from dynamo.core.ids import Bucket
-from dynamo.core.moves.changes import Changes
+from dynamo.core.rebalancing.changes import Changes
 from dynamo.errors import DynamoError
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import BUCKET

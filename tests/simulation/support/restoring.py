@@ -4,7 +4,7 @@ from collections import Counter
 from typing import NamedTuple
 
 from chaos.simulation.world import EPOCH_MS
-from dynamo.core.backups import Backup
+from dynamo.core.cluster.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.dumps.contents import DumpCursor, PageGiven, PageWanted, Preparation, Selection
 from dynamo.errors import RequestError

@@ -19,10 +19,10 @@ from functools import partial
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import EPOCH_MS, World
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.codec import decode_siblings
-from dynamo.core.conflicts import visible_values
-from dynamo.core.expiry import values_of
+from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.expiry.expiry_times import values_of
 from dynamo.core.ids import Bucket, encode_key
+from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.queries.query import prefix_query, term_query
 from dynamo.core.queries.rows import name_in, term_in
 from dynamo.core.values import Value

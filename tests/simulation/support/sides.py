@@ -4,9 +4,9 @@ import asyncio
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
-from dynamo.core.codec import decode_siblings
+from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.siblings import EMPTY
+from dynamo.core.versioning.siblings import EMPTY
 from tests.simulation.support.accidents import shut_out
 from tests.simulation.support.asking import seen_in
 from tests.simulation.support.copies import held

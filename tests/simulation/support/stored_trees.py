@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from unittest.mock import patch
 
-from dynamo.core.codec import clock_of
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.merkle import HashTree, digest_of, leaves_of, position_of
 from dynamo.errors import Corrupted
 from dynamo.node.repair import tree_checkpointer

@@ -16,10 +16,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from chaos.simulation.world import EPOCH_MS, World, until
-from dynamo.core.codec import decode_siblings
+from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Bucket, Key, NodeId
-from dynamo.core.quorum import Conflicts, ReadQuorum
-from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from tests.simulation.conditions.consistent_keys import CONSISTENT
 from tests.simulation.conditions.races import RACE_TYPES
 from tests.simulation.support.accidents import Accidents

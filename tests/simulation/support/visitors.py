@@ -21,12 +21,12 @@ from msgspec.structs import replace
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import EPOCH_MS, World
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.codec import decode_siblings
-from dynamo.core.deaths import is_dead
-from dynamo.core.expiry import values_of
-from dynamo.core.session_tokens import NEW
-from dynamo.core.siblings import EMPTY, Context, Siblings
+from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.encoding.session_tokens import NEW
+from dynamo.core.expiry.expiry_times import values_of
+from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.checks import Violation

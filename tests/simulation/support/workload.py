@@ -23,10 +23,10 @@ from dynamo.api.api import Api
 from dynamo.api.bulk import BulkRequests
 from dynamo.api.objects import DeleteResult, PutResult
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.conditions import Condition
 from dynamo.core.ids import Bucket, NodeId
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.views import ObjectView
+from dynamo.core.objects.views import ObjectView
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import Listeners, Seen, key_of, overheard, overheard_bulk
 from tests.simulation.support.history import History

@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 
 from dynamo.api import large_reads
 from dynamo.api.large_reads import view_in_steps
-from dynamo.core import codec
-from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding import codec
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
+from dynamo.core.objects.views import view_of
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
-from dynamo.core.views import view_of
+from dynamo.core.versioning.siblings import EMPTY
 
 NOW_MS = 100
 

@@ -11,12 +11,17 @@ from itertools import product
 
 import msgpack
 
-from dynamo.core.codec import CONTEXT_ACTORS_MAX, encode_context, encode_siblings, encode_value
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Presence
 from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.encoding.codec import (
+    CONTEXT_ACTORS_MAX,
+    encode_context,
+    encode_siblings,
+    encode_value,
+)
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.http.description import document_bytes
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.routes.route import OBJECTS, names_in

@@ -25,10 +25,10 @@ from chaos.experiments.trial.plan import ClientPlan, TrialPlan
 from chaos.experiments.trial.sampling import Sampler
 from chaos.faults.links import Link, LinkEffect
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
-from dynamo.config import NodeConfig
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import Overloaded, StartupError
 from dynamo.local.server_process import ProcessState
+from dynamo.settings.schema import NodeConfig
 
 MODE = ConsistencyMode(r=2, w=2, sloppy=True)
 NAMES = ("n1", "n2", "n3")

@@ -8,7 +8,7 @@ import pytest
 from dynamo import JSON, BulkError, Client, Conflict, Put, QuorumError, Session, Value
 from dynamo.client.bulk import pages
 from dynamo.client.errors import Refused, Unsupported
-from dynamo.core.bulk import BYTES_MAX
+from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.errors import BadRequest
 from tests.unit.client.scripted import hangs_up, node, says
 from tests.unit.http.nodes import running

@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from rich.console import Console
 
-from dynamo.commands.ask import KeyTarget
+from dynamo.commands.key_requests import KeyTarget
 
 Response = tuple[int, bytes, Mapping[str, str]]
 

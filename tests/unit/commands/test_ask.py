@@ -12,7 +12,7 @@ from rich.console import Console
 
 from dynamo.cli import main
 from dynamo.client.errors import BadAnswer
-from dynamo.commands.ask import delete, get, locate, put
+from dynamo.commands.key_requests import delete, get, locate, put
 from dynamo.commands.printing import Exit
 from dynamo.errors import BadRequest, QuorumError
 from tests.unit.commands.asked import NOT_FOUND, FakeNode, printed

@@ -12,9 +12,9 @@ from dynamo.commands import cluster
 from dynamo.commands.moves_printing import duration
 from dynamo.commands.printing import Exit
 from dynamo.core.cluster.placement import SeatState
-from dynamo.core.moves.changes import Changes, planned_placement
-from dynamo.core.moves.report import preview_of, status_of
-from tests.unit.core.moves.clusters import SEAT, born, finished, surveyed
+from dynamo.core.rebalancing.changes import Changes, planned_placement
+from dynamo.core.rebalancing.report import preview_of, status_of
+from tests.unit.core.rebalancing.clusters import SEAT, born, finished, surveyed
 from tests.unit.http.nodes import until
 
 FOUR = born(4)

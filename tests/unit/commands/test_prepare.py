@@ -30,7 +30,7 @@ from dynamo.commands.samples import sample
 from dynamo.core.users.passwords import is_generated
 from dynamo.credentials import read_login
 from dynamo.errors import ConfigError
-from dynamo.settings import load
+from dynamo.settings.toml_files import load
 from dynamo.tls.authority import hosts_in
 
 THREE = ("10.0.0.1", "10.0.0.2", "10.0.0.3")

@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo.cli import main
-from dynamo.core.moves.report import status_of
-from tests.unit.core.moves.clusters import born, surveyed
+from dynamo.core.rebalancing.report import status_of
+from tests.unit.core.rebalancing.clusters import born, surveyed
 
 
 def says_status(node, survey):

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from dynamo.cli import main
 from dynamo.commands.samples import DEPLOYMENT_FILES, NAMES
-from dynamo.settings import load, load_shared
+from dynamo.settings.toml_files import load, load_shared
 
 
 @pytest.mark.parametrize("name", NAMES)

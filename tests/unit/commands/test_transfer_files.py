@@ -21,7 +21,7 @@ from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.records import Layout, records_of
 from dynamo.commands.transfer.redis_values import as_redis_value, as_value
 from dynamo.commands.transfer.tables import guarded, header_row, row_of
-from dynamo.core.expiry import NEVER_MS
+from dynamo.core.expiry.expiry_times import NEVER_MS
 
 CSV = 'key,value\nä,"1,5"\n007,"two\nlines"\n'
 JSONL = '{"key":"ä","value":"1,5"}\n{"key":"007","value":"two\\nlines"}\n'

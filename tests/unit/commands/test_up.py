@@ -11,11 +11,11 @@ from rich.console import Console
 from dynamo.client.reports import Load
 from dynamo.commands.up import NodeView, events, overview
 from dynamo.commands.up_first_steps import print_first_steps
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess, ProcessState
-from dynamo.settings import Settings
+from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.settings.toml_files import Settings
 
 
 @pytest.fixture

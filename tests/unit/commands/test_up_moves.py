@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from dynamo.commands.moves_printing import print_status
 from dynamo.commands.up_moves import PROGRESS_S, MoveLines
-from dynamo.core.moves.report import Majority, Move, MoveStatus, NodeShare, Wait
+from dynamo.core.rebalancing.report import Majority, Move, MoveStatus, NodeShare, Wait
 
 
 def share(node, now, then):

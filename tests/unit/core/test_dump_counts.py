@@ -9,16 +9,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core import codec
-from dynamo.core.codec import decode_siblings, decode_value, encode_siblings, encode_value
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Presence, Sketch
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.dumps import counts
 from dynamo.core.dumps.contents import BUCKETS_MAX, BucketEntry, DumpHeader, decode, encode
 from dynamo.core.dumps.states import checked_states
-from dynamo.core.packed_items import items_in
-from dynamo.core.siblings import Siblings
+from dynamo.core.encoding import codec
+from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_siblings, encode_value
+from dynamo.core.encoding.packed_items import items_in
 from dynamo.core.values import VALUE_ENTRIES_MAX, Value
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, CodecError
 from tests.unit.core.test_dumps import KEY, A, header_of
 

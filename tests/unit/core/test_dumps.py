@@ -11,8 +11,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
-from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
-from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.dumps import frames
@@ -28,12 +26,14 @@ from dynamo.core.dumps.contents import (
 from dynamo.core.dumps.frames import FIRST_LINE, FrameReader, FrameWriter
 from dynamo.core.dumps.restoring import restored
 from dynamo.core.dumps.states import checked_states
-from dynamo.core.expiry import values_of
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
+from dynamo.core.expiry.expiry_times import values_of
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import EMPTY, Siblings
-from dynamo.core.touches import state_after_touch, touch_until
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.objects.touches import state_after_touch, touch_until
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import BadRequest, CodecError
 
 KEY = encode_key(Key(b"default", b"b", b"k"))

@@ -2,7 +2,8 @@
 
 import pytest
 
-from dynamo.core.codec import (
+from dynamo.core.dumps.states import checked_states
+from dynamo.core.encoding.codec import (
     decode_value,
     encode_siblings,
     encode_value,
@@ -12,13 +13,12 @@ from dynamo.core.codec import (
     version_of,
     with_order,
 )
-from dynamo.core.conflicts import visible_values
-from dynamo.core.deaths import is_dead, tombstone_for
-from dynamo.core.dumps.states import checked_states
 from dynamo.core.ids import Actor, Dot, Key, encode_key
-from dynamo.core.siblings import Siblings
-from dynamo.core.stamps import stamp_after, term_after, term_ballot
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.objects.dead_keys import is_dead, tombstone_for
 from dynamo.core.values import Conflicts, Value
+from dynamo.core.versioning.siblings import Siblings
+from dynamo.core.versioning.stamps import stamp_after, term_after, term_ballot
 from dynamo.errors import BadRequest
 
 A, B = Actor(b"a" * 8), Actor(b"b" * 8)

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from dynamo.core.quorum import Conflicts
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.regions import changes
 from dynamo.core.regions.region_config import (
     Card,

@@ -2,11 +2,9 @@
 
 import pytest
 
-from dynamo.core.codec import encode_value
-from dynamo.core.conflicts import visible_values
+from dynamo.core.bulk.transfers import RedisWrite
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
-from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
     Add,
     AddInteger,
@@ -20,12 +18,14 @@ from dynamo.core.datatypes.operations import (
     Touch,
     Update,
 )
+from dynamo.core.datatypes.update_context import Moment
 from dynamo.core.datatypes.updates import state_after_update
 from dynamo.core.dumps.restoring import restored
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import EMPTY
-from dynamo.core.transfers import RedisWrite
+from dynamo.core.encoding.codec import encode_value
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 
 A, B = b"a" * 8, b"b" * 8
 INCR, EXPIRE = AddInteger(Kind.STRING, 1), Touch(999)

@@ -7,16 +7,16 @@ from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
-from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.buckets.property_rules import DEFAULTS, TYPE_DEFAULTS
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Address, NodeId
-from dynamo.core.moves.transitions import with_members
+from dynamo.core.rebalancing.transitions import with_members
 from dynamo.node.membership import cluster_joiner
 from dynamo.node.node import Node
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import WriteRequest
+from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
 from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.level_lock import MemoryLevelLock
 from dynamo.storage.memory_engine import Disk, MemoryEngine

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from dynamo.core.metrics import values_by_name
+from dynamo.core.support.metrics import values_by_name
 from dynamo.http.openapi.parameters import PARAMETERS
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import connected, serving, talking

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.http.routes.table import ROUTES
 from dynamo.net.browser_guard import hosts_of, refusal_reason
+from dynamo.settings.schema import NodeConfig
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import PLAIN, connected, serving
 

@@ -3,7 +3,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from multidict import CIMultiDict
 
-from dynamo.core.conditions import ResourceState, find_mismatch
+from dynamo.core.versioning.conditions import ResourceState, find_mismatch
 from dynamo.http.negotiation import (
     FAILED,
     NOT_MODIFIED,

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from dynamo.client.headers import read_value, write_headers
 from dynamo.client.multipart import split_parts
-from dynamo.core.conditions import siblings_tag, vtag
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.values import Value
+from dynamo.core.versioning.conditions import siblings_tag, vtag
 from dynamo.http.paths import PathNames, PathStyle
 from dynamo.http.render import (
     base62,

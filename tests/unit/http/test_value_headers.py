@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from multidict import CIMultiDict
 
-from dynamo.core.codec import encode_context
+from dynamo.core.encoding.codec import encode_context
 from dynamo.core.ids import Actor
 from dynamo.errors import BadRequest
 from dynamo.http.paths import PathNames, PathStyle

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.config import NodeConfig, Seed
 from dynamo.core.ids import Address
 from dynamo.errors import ConfigError, StartupError
 from dynamo.local import supervisor
 from dynamo.local.processes import REMOVED_STATUS, configs_of, require_all_run
 from dynamo.local.supervisor import Supervisor, pause_after
+from dynamo.settings.schema import NodeConfig, Seed
 from dynamo.storage.disk.directory import DataDirectory
 from dynamo.tls.certificates import certificates_of
 from tests.cluster.harness import eventually

@@ -10,7 +10,7 @@ from lupa import lua51
 from dynamo.core.commands.replies import Failure
 from dynamo.core.commands.scripts import STEPS_MAX
 from dynamo.core.datatypes.operations import Script
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 from dynamo.lua.sandbox import BYTES_MAX, Sandbox
 from dynamo.resp.commands.handshake import REDIS_VERSION
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.config import NodeConfig
 from dynamo.errors import StartupError
 from dynamo.net.ports import bind_all, http_port, rpc_port
+from dynamo.settings.schema import NodeConfig
 
 
 def node(**settings):

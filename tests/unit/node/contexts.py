@@ -3,10 +3,10 @@
 from dataclasses import fields
 from types import SimpleNamespace
 
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.node.context import NodeContext
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
+from dynamo.settings.schema import ClusterConfig, NodeConfig
 
 
 def node_context(**given):

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.ids import NodeId
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.stores.watch import ProcessTimestamp
+from dynamo.node.stores.removal_tracker import ProcessTimestamp
 from dynamo.node.tombstones.rounds import ClockRounds
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request

@@ -5,12 +5,12 @@ from unittest.mock import patch
 
 import pytest
 
-from dynamo.core.generations import Generation
 from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
-from dynamo.core.quorum import Conflicts, WriteQuorum
+from dynamo.core.objects.generations import Generation
+from dynamo.core.quorums.quorum import Conflicts, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import OutcomeUnknown, Overloaded, PeerLost
-from dynamo.node.extensions.generations import sweeper
+from dynamo.node.extensions.flush import sweeper
 from dynamo.node.part import IncomingCall
 from dynamo.node.requests.flush_retry import retry_flushed
 from dynamo.rpc.messages.base import Done

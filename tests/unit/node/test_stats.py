@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.ids import Actor
-from dynamo.core.metrics import Count, Histogram, values_by_name
-from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.support.metrics import Count, Histogram, values_by_name
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.node.stats import Counters, Distribution, RecentLatency, Stats
 
 

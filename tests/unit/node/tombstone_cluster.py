@@ -8,19 +8,19 @@ from functools import partial
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.membership import MemberRecord, MemberState
-from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Actor, Key, NodeId, encode_key
-from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError
 from dynamo.node.calls import committed
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance, Pacer
 from dynamo.node.stats import Counters
-from dynamo.node.stores.watch import RemovalTracker
+from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import TombstoneCollector
-from dynamo.node.tombstones.expired import ExpiredKeyCollector
+from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
 from dynamo.node.tombstones.questions import TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds
 from dynamo.rpc.caller import OnReply

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.config import NodeConfig
 from dynamo.errors import StartupError
 from dynamo.process import limits
+from dynamo.settings.schema import NodeConfig
 
 CONFIG = NodeConfig(node_id="n1", data_dir=Path("data"), map_bytes_max=2**32)
 

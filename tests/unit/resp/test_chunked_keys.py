@@ -9,12 +9,12 @@ from dynamo import Client
 from dynamo.api import bulk
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.chunks import forest
+from dynamo.core.chunks import workspace
 from dynamo.core.chunks.heads import roots_of
-from dynamo.core.codec import decode_siblings
 from dynamo.core.datatypes.members import chunked
 from dynamo.core.datatypes.members import selector as selecting
 from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge
 from dynamo.node.extensions.collections import member_reads
@@ -28,8 +28,8 @@ KEY, BUCKET = Key(*DATABASES[0], b"k"), "/types/redis/buckets/0"
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch):
-    monkeypatch.setattr(forest, "LEAF_BYTES", 64)
-    monkeypatch.setattr(forest, "SLICE_STEPS", 300)
+    monkeypatch.setattr(workspace, "LEAF_BYTES", 64)
+    monkeypatch.setattr(workspace, "SLICE_STEPS", 300)
 
 
 def stored(at):

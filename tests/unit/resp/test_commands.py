@@ -9,7 +9,7 @@ import pytest
 from dynamo.api import keys
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.ids import Bucket, Key, generation_tag
-from dynamo.core.metrics import values_by_name
+from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
 from dynamo.errors import OutcomeUnknown, QuorumError
 from dynamo.resp import plans

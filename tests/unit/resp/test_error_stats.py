@@ -1,6 +1,6 @@
 """No refusal is invisible: errors are counted, and refusals are logged and reported."""
 
-from dynamo.core.reports.evidence import Tone
+from dynamo.core.reports.health_summary import Tone
 from dynamo.resp.error_stats import CODES_MAX, LOGGED_REFUSALS_MAX, ErrorStats
 from tests.unit.resp.talk import front_end
 

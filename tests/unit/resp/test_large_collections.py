@@ -10,7 +10,7 @@ import dynamo.commands.transfer.commands  # noqa: F401  a later import would kee
 from dynamo import Client, Increment
 from dynamo.api.databases import DATABASES
 from dynamo.client.paths import admin_path
-from dynamo.core.chunks import forest
+from dynamo.core.chunks import workspace
 from dynamo.core.datatypes import bulk, updates
 from dynamo.core.datatypes.members import order, selector
 from dynamo.core.ids import Key
@@ -25,8 +25,8 @@ NAMES = [f"m{at}" for at in range(100)]
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch):
-    monkeypatch.setattr(forest, "LEAF_BYTES", 64)
-    monkeypatch.setattr(forest, "SLICE_STEPS", 300)
+    monkeypatch.setattr(workspace, "LEAF_BYTES", 64)
+    monkeypatch.setattr(workspace, "SLICE_STEPS", 300)
     monkeypatch.setattr(selector, "SELECTED_MAX", 80)
     monkeypatch.setattr(updates, "MEMBERS_MAX", 100)
 

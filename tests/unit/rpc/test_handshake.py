@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.lineage import ID_BYTES, ORIGINALS_MAX, LineagePoint, forget_start
 from dynamo.core.cluster.membership import MemberRecord, MemberState
-from dynamo.core.cluster.standing import NAMES_MAX, MembershipStatement, encode_names
+from dynamo.core.cluster.peer_admission import NAMES_MAX, MembershipStatement, encode_names
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.handshake import (

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from dynamo.config import NodeConfig
 from dynamo.core.cluster.levels import Program
 from dynamo.core.ids import Address
 from dynamo.core.regions.facts import RegionFacts
@@ -21,6 +20,7 @@ from dynamo.rpc.regions.handshake import RegionGreeter
 from dynamo.rpc.regions.wire import PlainRegionWire, region_wire
 from dynamo.rpc.server import RpcServer
 from dynamo.rpc.wire import TcpWire
+from dynamo.settings.schema import NodeConfig
 from tests.cluster.harness import free_base_port
 from tests.unit.rpc.harness import answer_done
 from tests.unit.tls.certs import issued, loaded, today_s

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.core.cluster.standing import MembershipStatement
+from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import Address
 from dynamo.errors import PeerError
 from dynamo.rpc.instances import Instances

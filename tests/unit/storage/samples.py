@@ -3,10 +3,10 @@
 import asyncio
 import random
 
-from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import Actor, Key, encode_key
-from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.storage.engine import PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine

@@ -12,7 +12,7 @@ import pytest
 
 from dynamo.core.chunks.chunk import InnerChunk, LeafChunk, Ref, encode_chunk, id_of
 from dynamo.core.chunks.heads import roots_in
-from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ChunksMissing, CodecError, NoRoom
 from dynamo.storage.chunks import key_chunks

@@ -1,9 +1,9 @@
 """The memory of collected tombstones is exact, short and bounded."""
 
-from dynamo.core.codec import encode_siblings, encode_value
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.values import Value
-from dynamo.storage.collected import KEPT_MAX, KEPT_S, RecentlyCollected
+from dynamo.core.versioning.siblings import EMPTY
+from dynamo.storage.recently_collected import KEPT_MAX, KEPT_S, RecentlyCollected
 from dynamo.storage.tree_index import state_digest
 
 DELETED, DELETED_ELSEWHERE = (

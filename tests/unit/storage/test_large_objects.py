@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.codec import clock_of
+from dynamo.core.encoding.codec import clock_of
 from dynamo.storage import large_objects
 from dynamo.storage.disk import lmdb_read_ahead
 from dynamo.storage.disk.lmdb_read_ahead import extent_of

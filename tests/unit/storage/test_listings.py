@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-from dynamo.core.conflicts import Liveness, liveness
-from dynamo.core.quorum import Conflicts
+from dynamo.core.objects.conflicts import Liveness, liveness
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.unit.storage.samples import A, Opened, Told, deleted, key, state

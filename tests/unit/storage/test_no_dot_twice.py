@@ -14,8 +14,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from dynamo.core.codec import decode_siblings, encode_siblings
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.storage.engine import PutRow
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore

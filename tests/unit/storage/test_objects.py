@@ -4,8 +4,8 @@ import itertools
 
 import pytest
 
-from dynamo.core.codec import decode_siblings, encode_siblings
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import CodecError, CommitFailed, Overloaded
 from dynamo.storage.memory_engine import Fault
 from dynamo.storage.pages import PAGE_BYTES_MAX
@@ -252,7 +252,7 @@ async def test_a_drop_changes_the_actor_only_before_a_write_of_its_bucket():
 
 
 async def test_drops_in_more_buckets_than_are_remembered_change_the_actor(monkeypatch):
-    monkeypatch.setattr("dynamo.storage.dropped.BUCKETS_MAX", 2)
+    monkeypatch.setattr("dynamo.storage.dropped_buckets.BUCKETS_MAX", 2)
     opened = Opened()
     before = await actor_of_a_write(opened)
     opened.store.drop({key(b"k", bucket): 1 for bucket in (b"cart", b"b", b"c")}, Told())

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.datatypes.content import Content, ContentNode, ExpiryDot, Kind, Text
 from dynamo.core.datatypes.versions import Version, to_value
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import encode_siblings, encode_value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import Corrupted
 from dynamo.storage.records import seal, unseal, unseal_in_steps
 

@@ -9,10 +9,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from dynamo.core.codec import decode_siblings, encode_siblings
-from dynamo.core.deaths import is_dead
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import Actor
-from dynamo.core.siblings import EMPTY
+from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.storage.engine import PutRow
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.core.codec import clock_of
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.merkle import digest_of, position_of
 from dynamo.errors import Overloaded
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from dynamo.config import NodeConfig
+from dynamo.settings.schema import NodeConfig
 from dynamo.tls.authority import Authority
 from dynamo.tls.certificates import Certificates
 

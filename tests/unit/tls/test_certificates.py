@@ -11,11 +11,11 @@ from click.testing import CliRunner
 
 from dynamo.api.api import Api
 from dynamo.cli import main
-from dynamo.config import NodeConfig
-from dynamo.core.metrics import values_by_name
+from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import ConfigError
-from dynamo.process.advice import warnings_about_open_ports
-from dynamo.settings import load
+from dynamo.settings.advice import warnings_about_open_ports
+from dynamo.settings.schema import NodeConfig
+from dynamo.settings.toml_files import load
 from dynamo.tls.authority import CA_LIFE, NODE_LIFE
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import serving

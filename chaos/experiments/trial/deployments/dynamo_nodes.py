@@ -21,12 +21,12 @@ from chaos.experiments.trial.deployments.deployment import ProxiedDeployment
 from chaos.experiments.trial.plan import PARTITIONS, ClientPlan, TrialPlan
 from chaos.faults.links import Link
 from chaos.workloads.clients.redis import MASTER_NAME, RedisServers
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import ConfigError, StartupError
 from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
 from dynamo.local.node_process import NodeProcess
-from dynamo.settings import Settings
+from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.settings.toml_files import Settings
 
 NODE: Final[Mapping[str, object]] = {
     "heartbeat_interval_s": 0.2,

@@ -20,6 +20,7 @@ from dynamo.client.values import Found
 from dynamo.commands.dump_requests import ProgressLine
 from dynamo.commands.printing import printable
 from dynamo.commands.transfer import redis_values
+from dynamo.commands.transfer.collection_spool import SpooledCollection
 from dynamo.commands.transfer.exporting import all_of, list_into, listed
 from dynamo.commands.transfer.from_redis.discovery import Discovery, Topology
 from dynamo.commands.transfer.from_redis.server import SourceError
@@ -28,15 +29,14 @@ from dynamo.commands.transfer.from_redis.url import parse_url
 from dynamo.commands.transfer.importer import Importer, pages_of
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import Requests
-from dynamo.commands.transfer.spooled import SpooledCollection
 from dynamo.commands.transfer.summary import TransferSummary, key_text
 from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.bulk.transfers import Elements, Limits, is_sorted_set
+from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.updates import MEMBERS_MAX
-from dynamo.core.expiry import NEVER_MS
-from dynamo.core.features import Feature
+from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import KEY_BYTES_MAX
 from dynamo.core.reports.wording import pluralize
-from dynamo.core.transfers import Elements, Limits, is_sorted_set
 
 EXPIRY_SLACK_S: Final = 5.0
 """The tolerance when expiries are compared. A TTL starts on arrival, so keys expire a bit later."""

@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 
 from redis.crc import key_slot
 
+from dynamo.commands.transfer.collection_spool import SpooledCollection
 from dynamo.commands.transfer.from_redis.discovery import SLOTS, Shard, info_of
 from dynamo.commands.transfer.from_redis.server import Command, CommandRefused, SourceServer
-from dynamo.commands.transfer.spooled import SpooledCollection
+from dynamo.core.bulk.transfers import Elements, Limits, RedisValue
 from dynamo.core.datatypes.members.forms import CHUNKED_MEMBERS_MAX
 from dynamo.core.datatypes.updates import MEMBERS_MAX
-from dynamo.core.transfers import Elements, Limits, RedisValue
 
 TOO_LARGE: Final = "larger than the nodes' object_bytes_max"
 

@@ -22,8 +22,8 @@ import msgspec
 
 from dynamo.core.chunks import trie
 from dynamo.core.chunks.edits import edit_steps
-from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.heads import Tries
+from dynamo.core.chunks.workspace import Forest
 from dynamo.core.datatypes.content import Children, Claim, ContentNode, Kind
 from dynamo.core.datatypes.members.queries import SELECTED_MAX
 from dynamo.core.ids import Actor

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from dynamo.core.chunks.forest import Forest
+from dynamo.core.chunks.workspace import Forest
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import HASHED_KINDS, ChunkedMembers, in_chunks
 from dynamo.core.datatypes.versions import pack

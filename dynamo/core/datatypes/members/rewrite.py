@@ -4,7 +4,7 @@ A rule gives each member of the result from the members of that name in the inpu
 
 1. The result can begin as a copy of one input, and only members that may change are visited. If a
    sample shows that few are left, as after a concurrent DEL, it begins empty instead.
-2. The work can pause after any member (`core/chunks/forest.py`).
+2. The work can pause after any member (`core/chunks/workspace.py`).
 3. If the inputs have changed when the request is repeated, only the changed members are visited
    again. So a join ends, although another region goes on writing.
 """
@@ -15,8 +15,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.chunks import trie
 from dynamo.core.chunks.chunk import id_of
-from dynamo.core.chunks.forest import RewriteProgress
 from dynamo.core.chunks.heads import Tries
+from dynamo.core.chunks.workspace import RewriteProgress
 from dynamo.core.datatypes.content import ContentNode
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, in_chunks
 from dynamo.core.datatypes.versions import pack

@@ -1,8 +1,8 @@
 """Finds the elements of a list that equal a text.
 
-A long search pauses (`core/chunks/forest.py`). The `Forest` remembers which subtrees have no match.
-So the retried request rereads only small chunks that contain a match, and chunks that have changed
-meanwhile.
+A long search pauses (`core/chunks/workspace.py`). The `Forest` remembers which subtrees have no
+match. So the retried request rereads only small chunks that contain a match, and chunks that have
+changed meanwhile.
 """
 
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from dynamo.core.chunks.chunk import ChunkId, LeafChunk, Ref
-from dynamo.core.chunks.forest import Forest, RewriteProgress
+from dynamo.core.chunks.workspace import Forest, RewriteProgress
 from dynamo.core.datatypes.content import ContentNode
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member
 from dynamo.core.datatypes.members.queries import SELECTED_MAX, EqualTo

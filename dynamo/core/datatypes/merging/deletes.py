@@ -14,11 +14,11 @@ record. Clocks matter only when a delete finds nothing: it then ends all origins
 from collections.abc import Iterable, Sequence
 
 from dynamo.core.datatypes.members.chunked import first_dot
-from dynamo.core.datatypes.moment import Moment
+from dynamo.core.datatypes.update_context import Moment
 from dynamo.core.datatypes.versions import Origins, Version
-from dynamo.core.expiry import NEVER_MS
+from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Actor, Dot
-from dynamo.core.siblings import Context, join_contexts
+from dynamo.core.versioning.siblings import Context, join_contexts
 
 
 def with_origins(versions: Sequence[Version]) -> list[Version]:

@@ -38,10 +38,10 @@ from dynamo.core.datatypes.content import (
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked, is_outline
 from dynamo.core.datatypes.members.rewrite import keys_that_differ
 from dynamo.core.datatypes.merging.trees import has_removed
-from dynamo.core.datatypes.moment import Moment
+from dynamo.core.datatypes.update_context import Moment
 from dynamo.core.datatypes.versions import Reset, Version, copy_of
 from dynamo.core.ids import Actor
-from dynamo.core.siblings import Context
+from dynamo.core.versioning.siblings import Context
 
 KEPT_MS: Final = 86_400_000
 """How long a counter reset is kept if no increment follows it.

@@ -22,7 +22,7 @@ from dynamo.core.datatypes.content import (
 )
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.merging import large
-from dynamo.core.siblings import Context
+from dynamo.core.versioning.siblings import Context
 
 _NOTHING = ContentNode()
 

@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core import bulk
+from dynamo.core.bulk import bulk
 from dynamo.http.openapi.parts import BASE64, TEXT, Json, array, record, schema_of
 from dynamo.http.openapi.schemas.properties import TTL_S
 

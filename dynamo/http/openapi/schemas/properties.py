@@ -18,8 +18,8 @@ from dynamo.core.buckets.property_rules import (
     allowed_values,
     known_names,
 )
-from dynamo.core.lifetimes import TTL_S_MAX, TTL_S_MIN
-from dynamo.core.quorum import N_MAX
+from dynamo.core.expiry.ttl import TTL_S_MAX, TTL_S_MIN
+from dynamo.core.quorums.quorum import N_MAX
 from dynamo.http.openapi.parts import FLAG, TEXT, Json, map_of, record, schema_of, schema_ref
 
 

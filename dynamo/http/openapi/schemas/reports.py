@@ -9,8 +9,8 @@ import msgspec
 
 from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.core.cluster.routing_table import RoutingTable
-from dynamo.core.moves.changes import Changes, Commit
-from dynamo.core.moves.report import MoveStatus, Preview
+from dynamo.core.rebalancing.changes import Changes, Commit
+from dynamo.core.rebalancing.report import MoveStatus, Preview
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import Card
@@ -19,9 +19,9 @@ from dynamo.core.reports.divergence import Comparison, Divergence
 from dynamo.core.reports.gossip import Gossip
 from dynamo.core.reports.hidden_writes import HiddenWrites
 from dynamo.core.reports.history import History
-from dynamo.core.reports.holdings import Held, Hints, HintsWaited
 from dynamo.core.reports.key_clocks import KeyClocks
 from dynamo.core.reports.key_copies import KeyCopies
+from dynamo.core.reports.local_copies import Held, Hints, HintsWaited
 from dynamo.core.reports.members import MemberList, Place, Rights, RingTable
 from dynamo.core.reports.partitions import Partitions
 from dynamo.core.reports.regions import Regions

@@ -13,7 +13,7 @@ from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
 from dynamo.node.replica.replica import Replica
-from dynamo.node.sync.state_puller import charge_ms, state_units
+from dynamo.node.streaming.state_puller import charge_ms, state_units
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, OfferChunks, ReadChunks
 from dynamo.storage.chunks import key_chunks

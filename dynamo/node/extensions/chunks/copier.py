@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 
 from dynamo.core.chunks.chunk import ChunkId, id_of
 from dynamo.core.ids import NodeId
-from dynamo.core.metrics import Count, Metric
+from dynamo.core.support.metrics import Count, Metric
 from dynamo.errors import ChunksMissing, DynamoError
 from dynamo.node.calls import Send, call, checked
 from dynamo.node.context import NodeContext

@@ -10,10 +10,10 @@ Such a hint is not a copy of the write: it never counts towards W, and reads ign
 from functools import reduce
 
 from dynamo.core.chunks.heads import roots_in
-from dynamo.core.codec import decode_siblings, encode_siblings
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId, is_node_id
-from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import BadRequest, ChunksMissing, Corrupted, DynamoError, NotReady
 from dynamo.node.calls import Send, call_all, give
 from dynamo.node.context import NodeContext

@@ -11,8 +11,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.node.context import NodeContext
-from dynamo.node.sync.copy_budget import PAGE_BYTES_MIN
-from dynamo.node.sync.state_puller import PAUSE_S_MAX, UNIT_BYTES, charge_ms, state_units
+from dynamo.node.streaming.copy_budget import PAGE_BYTES_MIN
+from dynamo.node.streaming.state_puller import PAUSE_S_MAX, UNIT_BYTES, charge_ms, state_units
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, Pace, ReadChunks
 

@@ -15,7 +15,7 @@ from typing import Final
 from dynamo.core.chunks.chunk import ChunkId, id_of
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.ids import decode_key
-from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import Count, Gauge, Metric
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all, committed
 from dynamo.node.context import NodeContext

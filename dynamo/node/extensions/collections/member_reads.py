@@ -11,9 +11,8 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.forest import Forest, Unfinished
 from dynamo.core.chunks.heads import roots_in
-from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.chunks.workspace import Forest, Unfinished
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_now, time_for, values_of
 from dynamo.core.datatypes.members.chunked import is_chunked
@@ -21,14 +20,15 @@ from dynamo.core.datatypes.members.queries import SELECTED_BYTES_MAX, MemberQuer
 from dynamo.core.datatypes.members.selector import Selector
 from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.datatypes.versions import pack, pack_content, unpack_content, unpacker
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import check_encoded_key
-from dynamo.core.siblings import Siblings
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady, Overloaded
 from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.answers import PIN_S_MIN
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.collections.forests import IN_MEMORY_CHUNK_BYTES_MAX, KeyForests
+from dynamo.node.extensions.collections.workspaces import IN_MEMORY_CHUNK_BYTES_MAX, KeyForests
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from functools import reduce
 from typing import Final
 
-from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.siblings import Siblings
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady, PlacementPassed
 from dynamo.node.calls import Send, fan_out
 from dynamo.rpc.messages.base import R, Request

@@ -24,12 +24,12 @@ from msgspec.structs import replace
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.cluster.ring import Slot
-from dynamo.core.deaths import is_dead
 from dynamo.core.dumps.buckets import selected_buckets
 from dynamo.core.dumps.contents import DumpCursor, DumpPage, PageWanted
 from dynamo.core.ids import TAG_START, NodeId, generation_prefix, prefixes_of, untagged
-from dynamo.core.quorum import Conflicts
-from dynamo.core.reports.holdings import Hints
+from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import pluralize, subject_and_verb
 from dynamo.errors import NotReady, QuorumTooLarge, RequestError
 from dynamo.node.extensions.chunks.dumps import DumpedChunks, fill_a_page

@@ -17,20 +17,20 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from dynamo.core.chunks.heads import roots_of
+from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.ring import PreferenceList
-from dynamo.core.codec import clock_of
 from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
 from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.dumps.states import DumpedState
-from dynamo.core.features import Feature
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId, decode_key, prefixes_of
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.tally import QuorumVerdict, Tally
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage import scans
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient, GatheredKey
-from dynamo.node.extensions.ordering.modes import UpdateModes
+from dynamo.node.extensions.paxos.modes import UpdateModes
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply

@@ -1,8 +1,8 @@
 """Indexes the values that a node stored before its cluster reached level 3, and repairs entries.
 
-From level 3 on, each change stores its own entries (`storage/terms.py`). One pass over the disk
-adds the others, and then marks the index complete. Until then this node answers no query for terms.
-A restart begins the pass again.
+From level 3 on, each change stores its own entries (`storage/secondary_index.py`). One pass over
+the disk adds the others, and then marks the index complete. Until then this node answers no query
+for terms. A restart begins the pass again.
 """
 
 import asyncio
@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from dynamo.core.codec import index_entries
-from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.core.encoding.codec import index_entries
+from dynamo.core.support.metrics import Count, Gauge, Metric
 from dynamo.errors import Corrupted, DynamoError, NotReady
 from dynamo.node.calls import committed, committed_step
 from dynamo.node.context import NodeContext

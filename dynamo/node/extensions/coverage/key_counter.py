@@ -14,10 +14,10 @@ from mmh3 import mmh3_x64_128_utupledigest as hash_halves
 from msgspec.structs import replace
 
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.conflicts import Liveness, liveness
 from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, has_bucket
-from dynamo.core.quorum import Conflicts
-from dynamo.core.quorum_requirements import choose, first_unmet, requirements_of
+from dynamo.core.objects.conflicts import Liveness, liveness
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.quorums.requirements import choose, first_unmet, requirements_of
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext

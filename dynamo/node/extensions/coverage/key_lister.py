@@ -32,11 +32,11 @@ from dynamo.core.ids import (
     generation_prefix,
     type_prefix,
 )
-from dynamo.core.metrics import Gauge, Metric
 from dynamo.core.queries.query import RangeQuery, prefix_query
 from dynamo.core.queries.rows import KEYS, visible_row_starts
-from dynamo.core.quorum import Conflicts, ReadQuorum
-from dynamo.core.siblings import Siblings
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
+from dynamo.core.support.metrics import Gauge, Metric
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext

@@ -23,7 +23,7 @@ from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import name_in
-from dynamo.core.quorum_requirements import QuorumRequirement, choose, first_unmet, in_each_set
+from dynamo.core.quorums.requirements import QuorumRequirement, choose, first_unmet, in_each_set
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, PlacementPassed
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.extensions.coverage.scans import CATCH_UP_S, Coverage

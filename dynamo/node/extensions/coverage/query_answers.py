@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import KEYS, start_in
-from dynamo.core.quorum import Conflicts
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import (
     BadRequest,
     Corrupted,
@@ -27,7 +27,7 @@ from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.pages import PAGE_BYTES_MAX
 from dynamo.storage.records import PARTITION_BYTES, storage_key_of
-from dynamo.storage.terms import field_prefix
+from dynamo.storage.secondary_index import field_prefix
 from dynamo.storage.tree_index import state_digest
 
 CANDIDATES_MAX: Final = 2 * ROWS_MAX

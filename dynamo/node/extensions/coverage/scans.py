@@ -21,8 +21,8 @@ from typing import Final, NamedTuple
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, entry_of
 from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
-from dynamo.core.quorum import Conflicts, ReadQuorum
-from dynamo.core.quorum_requirements import QuorumRequirement, Shortfall, first_unmet, in_each_set
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
+from dynamo.core.quorums.requirements import QuorumRequirement, Shortfall, first_unmet, in_each_set
 from dynamo.errors import (
     CodecError,
     DeadlineExceeded,

@@ -11,11 +11,11 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from dynamo.core.chunks.heads import roots_in
-from dynamo.core.codec import decode_siblings
 from dynamo.core.datatypes.join import values_of
-from dynamo.core.deaths import death_ms
+from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.objects.dead_keys import death_ms
 from dynamo.core.queries.rows import KEYS, stored_row_starts, visible_row_starts
-from dynamo.core.quorum import Conflicts
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import CodecError, NotReady
 
 CACHE_BYTES_MAX: Final = 32 * 2**20

@@ -16,10 +16,10 @@ from collections.abc import Callable, Collection, Iterable, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
+from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.channels import Audience, Topic
-from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId
-from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import Count, Gauge, Metric
 from dynamo.errors import DeadlineExceeded, Overloaded
 from dynamo.node.calls import DONE, Send
 from dynamo.node.extensions.pubsub.batches import BatchSender, MessageBatch

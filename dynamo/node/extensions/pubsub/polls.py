@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Mapping, Set
 from typing import Final
 
+from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.channels import Topic
-from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send

@@ -7,7 +7,7 @@ from typing import Final
 from dynamo.core.commands.channels import CHANNEL_BYTES_MAX, Topic
 from dynamo.core.commands.patterns import Pattern
 from dynamo.core.ids import NodeId
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 from dynamo.errors import BadRequest
 
 SIZE_BYTES_MAX = 256 * 2**20

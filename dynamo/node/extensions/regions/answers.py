@@ -10,32 +10,32 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.core.codec import decode_context, encode_siblings
+from dynamo.core.encoding.codec import decode_context, encode_siblings
+from dynamo.core.encoding.session_tokens import SessionEntry
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import RegionId
-from dynamo.core.session_tokens import SessionEntry
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
+from dynamo.node.anti_entropy.comparison import NODES_MAX, partitions_of
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.generations.flusher import Flusher
+from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.regions.chunks import answer_fill, answer_read
 from dynamo.node.extensions.regions.quorums import quorum_digests, quorums_by_partition
 from dynamo.node.extensions.regions.receiving import receive
 from dynamo.node.extensions.regions.relay import TombstoneRelay
 from dynamo.node.extensions.regions.sending.anti_entropy import LISTED_MAX, owner_of, tree_of
-from dynamo.node.extensions.regions.sending.channels import ReplicationChannels
 from dynamo.node.extensions.regions.sending.pieces import PieceAssembler
-from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.regions.sending.replication_streams import ReplicationChannels
+from dynamo.node.extensions.regions.services import Site
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handler, Handlers, IncomingCall, Part, answered_by
 from dynamo.node.requests.reads.session_search import SessionSearch
-from dynamo.node.sync.comparison import NODES_MAX, partitions_of
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages import regions as messages
+from dynamo.rpc.messages.anti_entropy import DigestsHeld
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.chunks import RegionChunks, RegionFill
 from dynamo.rpc.messages.generations import RegionGeneration
 from dynamo.rpc.messages.replicas import CopyHeld
-from dynamo.rpc.messages.sync import DigestsHeld
 
 FRESH_S: Final = 1.0
 """How long this node caches what its peers report about their lag towards another region."""

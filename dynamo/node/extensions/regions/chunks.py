@@ -19,10 +19,10 @@ from dynamo.errors import ChunksMissing, DynamoError, NotReady
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX, keep
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.regions.proof import settle_s
 from dynamo.node.extensions.regions.quorums import quorum_of, too_few
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.regions.services import Site
+from dynamo.node.extensions.regions.tombstone_collection import settle_s
 from dynamo.rpc.messages.chunks import (
     ChunksHeld,
     ChunksWanted,

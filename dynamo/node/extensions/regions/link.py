@@ -30,7 +30,7 @@ from dynamo.rpc.peers import Peers
 from dynamo.rpc.regions.handshake import RegionGreeter, region_and_node
 from dynamo.rpc.regions.wire import RegionWire
 from dynamo.rpc.server import Respond, RpcServer, ServerLimits
-from dynamo.settings import parse_address
+from dynamo.settings.toml_files import parse_address
 
 CALL_S_MAX: Final = 15.0
 """Timeout of a request to another region that carries no object states.

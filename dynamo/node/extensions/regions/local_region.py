@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import RegionConfig, RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
@@ -22,7 +22,7 @@ from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publisher import Publisher
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
-from dynamo.node.sync.state_puller import state_units
+from dynamo.node.streaming.state_puller import state_units
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.regions import RegionPut, RegionStored

@@ -2,7 +2,7 @@
 
 That is a write quorum of the key's primaries: a majority, or the bucket's W if that is more. So the
 default read here finds the key. While a partition moves, its old and its new replicas each need one
-(`core/quorum_requirements.py`). The link keeps no hints, so stand-ins never count.
+(`core/quorums/requirements.py`). The link keeps no hints, so stand-ins never count.
 """
 
 from collections import defaultdict
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import Bucket, NodeId, check_encoded_key, decode_key
-from dynamo.core.quorum_requirements import QuorumRequirement, choose, first_unmet, majorities
+from dynamo.core.quorums.requirements import QuorumRequirement, choose, first_unmet, majorities
 from dynamo.core.regions.changes import prefix_of
 from dynamo.core.regions.region_config import Share
 from dynamo.errors import DynamoError, NotReady

@@ -2,8 +2,8 @@
 
 The states are forwarded in the turn of the event loop in which they arrive, with the remaining
 timeout of their message. So they can take effect up to one handshake later than a message within a
-cluster (`proof.py`). No hints are kept and nothing is queued again: anti-entropy brings a state to
-a replica that was down.
+cluster (`tombstone_collection.py`). No hints are kept and nothing is queued again: anti-entropy
+brings a state to a replica that was down.
 """
 
 from collections import defaultdict
@@ -14,7 +14,7 @@ from dynamo.errors import BadRequest, ChunksMissing, DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.quorums import Quorum, quorums_of, too_few
-from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.regions.services import Site
 from dynamo.node.part import IncomingCall
 from dynamo.node.peers.put_batches import each_reply
 from dynamo.rpc.messages.base import Reply

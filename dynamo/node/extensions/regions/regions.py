@@ -12,29 +12,29 @@ from typing import Final
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.membership import decode_member
-from dynamo.core.codec import decode_siblings, encode_context
+from dynamo.core.encoding.codec import decode_siblings, encode_context
+from dynamo.core.encoding.session_tokens import SessionEntry
 from dynamo.core.regions.facts import are_inner
 from dynamo.core.regions.region_config import NAME, RegionId, Share, ShareStage
-from dynamo.core.session_tokens import SessionEntry
-from dynamo.core.siblings import Siblings
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.generations.flusher import Flusher
+from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.pubsub.broker import Broker
+from dynamo.node.extensions.regions.actor_renewal import ActorRenewer
 from dynamo.node.extensions.regions.admin.region_commands import RegionCommands
 from dynamo.node.extensions.regions.admin.reporter import RegionReporter
 from dynamo.node.extensions.regions.answers import RegionAnswers
 from dynamo.node.extensions.regions.chunks import fetch_from
-from dynamo.node.extensions.regions.pauses import ActorRenewer
 from dynamo.node.extensions.regions.pinger import PING_S, RegionPinger, RemoteRegionStatus
-from dynamo.node.extensions.regions.proof import SharedRounds
 from dynamo.node.extensions.regions.relay import TombstoneRelay
 from dynamo.node.extensions.regions.rollback_guard import RollbackGuard
-from dynamo.node.extensions.regions.sending.channels import ReplicationChannels
 from dynamo.node.extensions.regions.sending.messages import RegionBridge
 from dynamo.node.extensions.regions.sending.pieces import PieceAssembler
+from dynamo.node.extensions.regions.sending.replication_streams import ReplicationChannels
+from dynamo.node.extensions.regions.services import Site
 from dynamo.node.extensions.regions.share_joiner import ShareJoiner
-from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.regions.tombstone_collection import SharedRounds
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.publisher import Publisher

@@ -1,4 +1,4 @@
-"""Relays tombstone collection requests for shared buckets to all local nodes (`proof.py`)."""
+"""Relays the requests of `tombstone_collection.py` to all nodes of this region."""
 
 from collections.abc import Sequence
 
@@ -9,7 +9,7 @@ from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.stores.watch import ProcessTimestamp
+from dynamo.node.stores.removal_tracker import ProcessTimestamp
 from dynamo.node.tombstones.answers import KEYS_MAX
 from dynamo.node.tombstones.questions import CollectableKey, TombstoneQuestions
 from dynamo.node.tombstones.rounds import Round

@@ -1,10 +1,10 @@
 """Lets other regions detect that this one was rolled back, as to a backup or snapshot.
 
 Old disks may hold values that were deleted and collected since. So each region has a *rollback
-counter*. A collection takes two waits (`proof.py`), and while its rounds run, the region raises its
-counter twice in each wait. It stores the counter on all its nodes first, and then reports it to the
-other regions. Both ends of a handshake refuse a region whose disks have a lower counter than it has
-reported.
+counter*. A collection takes two waits (`tombstone_collection.py`), and while its rounds run, the
+region raises its counter twice in each wait. It stores the counter on all its nodes first, and then
+reports it to the other regions. Both ends of a handshake refuse a region whose disks have a lower
+counter than it has reported.
 
 For example, region A is backed up at 5 and later reports 9. Restored, it presents 5 and
 is refused. A refused region takes part in no round, so its counter never catches up.
@@ -19,8 +19,8 @@ from dynamo.errors import DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.local_region import LocalRegion
-from dynamo.node.extensions.regions.proof import settle_s
 from dynamo.node.extensions.regions.relay import TombstoneRelay
+from dynamo.node.extensions.regions.tombstone_collection import settle_s
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Handlers, IncomingCall, Part

@@ -17,7 +17,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
-from dynamo.node.extensions.regions.proof import SharedRounds
+from dynamo.node.extensions.regions.tombstone_collection import SharedRounds
 from dynamo.rpc.messages.regions import RegionFlush
 
 log = logging.getLogger(__name__)

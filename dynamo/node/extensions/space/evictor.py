@@ -8,8 +8,8 @@ collect.
    (`replica_survey.py`). Eviction is decided on the merged state, so the key stays if a client has
    extended its TTL.
 2. The tombstone covers exactly that merged state. Any value that the evicted values were hiding
-   stays hidden (`core/deaths.py`). A concurrent write survives the tombstone, unless the key is a
-   data type in a bucket with eviction.
+   stays hidden (`core/objects/dead_keys.py`). A concurrent write survives the tombstone, unless the
+   key is a data type in a bucket with eviction.
 3. The tombstone is merged into the local copy and hints. These shrink, so even a full disk accepts
    it. Then the other primaries are sent it, without a quorum and without hints: repair brings it to
    the rest.
@@ -27,12 +27,12 @@ from typing import TypeVar
 
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.chunks.heads import whole_bytes
-from dynamo.core.codec import decode_siblings, encode_siblings
-from dynamo.core.conflicts import is_live
-from dynamo.core.deaths import death_ms, is_dead, tombstone_for
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import Actor, NodeId
-from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.objects.conflicts import is_live
+from dynamo.core.objects.dead_keys import death_ms, is_dead, tombstone_for
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
@@ -156,7 +156,7 @@ class Evictor:
         if has_copy:
             return commits.begin(partial(self._stores.objects.write_batch, [(key, update)]))[0]
         # Without a local copy, use a new actor: the hint may lack earlier dots of this node's usual
-        # actor (`core/actors.py`).
+        # actor (`core/versioning/actors.py`).
         return encode_siblings(update(EMPTY, self._stores.objects.minter.draw(), 0))
 
 

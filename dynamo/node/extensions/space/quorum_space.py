@@ -20,10 +20,10 @@ from typing import Final
 
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.chunks.heads import content_bytes
-from dynamo.core.codec import decode_siblings
+from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, check_encoded_key
-from dynamo.core.quorum import WriteQuorum
-from dynamo.core.tally import QuorumVerdict, Tally
+from dynamo.core.quorums.quorum import WriteQuorum
+from dynamo.core.quorums.tally import QuorumVerdict, Tally
 from dynamo.errors import QuorumError, StorageError, out_of_space
 from dynamo.node.calls import DONE, Send, call_all
 from dynamo.node.extensions.space.replica_survey import eviction_of

@@ -20,12 +20,12 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from typing import Final, NamedTuple
 
 from dynamo.core.buckets.eviction import Eviction
-from dynamo.core.codec import decode_siblings
+from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, decode_key
-from dynamo.core.quorum_requirements import first_unmet, majorities
-from dynamo.core.reports.holdings import Hints
-from dynamo.core.siblings import EMPTY, Siblings
-from dynamo.core.tally import QuorumVerdict, Tally
+from dynamo.core.quorums.requirements import first_unmet, majorities
+from dynamo.core.quorums.tally import QuorumVerdict, Tally
+from dynamo.core.reports.local_copies import Hints
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import BadRequest, NotReady, PeerError
 from dynamo.node.calls import Send, call, call_all, held_clock
 from dynamo.node.context import NodeContext

@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.updates import SETTLED_MS
-from dynamo.core.deaths import death_ms
 from dynamo.core.ids import decode_key, prefixes_of
+from dynamo.core.objects.dead_keys import death_ms
 from dynamo.errors import CodecError, Corrupted
 from dynamo.node.calls import committed
 from dynamo.node.context import NodeContext

@@ -5,8 +5,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.codec import decode_clock, encode_siblings
-from dynamo.core.conflicts import is_live, visible_values
+from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.operations import (
     Delete,
@@ -17,18 +16,19 @@ from dynamo.core.datatypes.operations import (
     touch_from_now,
 )
 from dynamo.core.datatypes.versions import Version, to_value
-from dynamo.core.deaths import is_dead
-from dynamo.core.features import Feature
+from dynamo.core.encoding.codec import decode_clock, encode_siblings
+from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.objects.conflicts import is_live, visible_values
+from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.objects.touches import touch_until
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Receipt
-from dynamo.core.session_tokens import SessionState
-from dynamo.core.siblings import Context
-from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Context
 from dynamo.errors import DynamoError, NotReady, QuorumError
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.ordering.modes import UpdateModes
+from dynamo.node.extensions.paxos.modes import UpdateModes
 from dynamo.node.extensions.updates.groups import UpdateGroups
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.update import UpdateSteps
@@ -176,7 +176,7 @@ class DataTypeCoordinator(Coordinator):
     ) -> tuple[bool, bool]:
         """Set the expiry of a key's values; None for never. Returns the fields of `DeleteResult`.
 
-        The key is read, and then a primary writes the new expiry (`core/touches.py`).
+        The key is read, and then a primary writes the new expiry (`core/objects/touches.py`).
 
         Raises:
             NotReady: no primary that can be reached holds the key's newest value. The request had

@@ -17,13 +17,13 @@ from itertools import dropwhile, takewhile
 from typing import Final
 
 from dynamo.core.cluster.ring import Route, Slot
-from dynamo.core.codec import encode_context
 from dynamo.core.datatypes.versions import pack
+from dynamo.core.encoding.codec import encode_context
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, NotReady, Outranked, PlacementPassed, QuorumError
 from dynamo.node.calls import fan_out
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.ordering.terms import Terms
+from dynamo.node.extensions.paxos.terms import Terms
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders

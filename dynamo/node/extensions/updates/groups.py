@@ -27,11 +27,11 @@ from copy import copy
 from operator import attrgetter
 from typing import Final
 
+from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.operations import GroupUpdate, can_be_grouped
-from dynamo.core.features import Feature
-from dynamo.core.quorum import majority
+from dynamo.core.quorums.quorum import majority
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.ordering.modes import UpdateMode
+from dynamo.node.extensions.paxos.modes import UpdateMode
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.updater import quorums_for
 from dynamo.node.membership.cluster_view import ClusterView

@@ -2,10 +2,10 @@
 
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.ids import NodeId
-from dynamo.core.stamps import term_number, term_of
+from dynamo.core.versioning.stamps import term_number, term_of
 from dynamo.errors import ChunksMissing, DynamoError, OutcomeUnknown, Outranked, RequestError
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.ordering.terms import Terms
+from dynamo.node.extensions.paxos.terms import Terms
 from dynamo.node.extensions.space.quorum_space import QuorumSpace
 from dynamo.node.requests.writes.write import WriteHooks
 

@@ -9,8 +9,8 @@ from collections import OrderedDict
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from dynamo.core.session_tokens import SessionEntry
-from dynamo.core.siblings import Context, Siblings
+from dynamo.core.encoding.session_tokens import SessionEntry
+from dynamo.core.versioning.siblings import Context, Siblings
 from dynamo.errors import DeadlineExceeded, Outranked
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt

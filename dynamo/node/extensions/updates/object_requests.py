@@ -3,8 +3,7 @@
 from functools import partial
 from typing import Final
 
-from dynamo.core.codec import decode_siblings
-from dynamo.core.conditions import require_match
+from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.operations import (
     ObjectResult,
     ReadObject,
@@ -14,10 +13,11 @@ from dynamo.core.datatypes.operations import (
     is_consistent,
     unpack_object_result,
 )
-from dynamo.core.features import Feature
+from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
-from dynamo.core.quorum import ReadQuorum, WriteQuorum, majority
-from dynamo.core.session_tokens import SessionState
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, majority
+from dynamo.core.versioning.conditions import require_match
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator

@@ -1,24 +1,24 @@
 """Applies the updates whose one operation is on a plain object (`docs/design/conditions.md`).
 
-In a consistent bucket they are ordered (`core/consistent.py`). In any other bucket the operation is
-a conditional put or delete. Its coordinator checks and writes without yielding, and its own copy
-has the writes that it has decided before (`last_winners.py`). So of several racing writes, only
-the first finds its condition true.
+In a consistent bucket they are ordered (`core/consistent_buckets.py`). In any other bucket the
+operation is a conditional put or delete. Its coordinator checks and writes without yielding, and
+its own copy has the writes that it has decided before (`last_winners.py`). So of several racing
+writes, only the first finds its condition true.
 """
 
-from dynamo.core import consistent
-from dynamo.core.codec import decode_value, encode_siblings, is_tombstone
-from dynamo.core.conditions import find_mismatch
-from dynamo.core.conflicts import is_live
+from dynamo.core import consistent_buckets
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
-from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import Delete, ObjectResult, ReadResult, ReplaceObject, Update
+from dynamo.core.datatypes.update_context import Moment
 from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
-from dynamo.core.hidden_writes import hidden_by_write
+from dynamo.core.encoding.codec import decode_value, encode_siblings, is_tombstone
 from dynamo.core.ids import Actor
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Siblings, join_contexts
-from dynamo.core.views import view_of
+from dynamo.core.objects.conflicts import is_live
+from dynamo.core.objects.hidden_writes import hidden_by_write
+from dynamo.core.objects.views import view_of
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.versioning.conditions import find_mismatch
+from dynamo.core.versioning.siblings import Siblings, join_contexts
 from dynamo.errors import BadRequest
 from dynamo.node.extensions.updates.last_winners import LastWinners
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
@@ -59,7 +59,9 @@ class ObjectUpdater:
                 decode_value(operation.value)  # raises if a peer has sent a malformed value
             if not operation.is_ordered:
                 return self._replace(request, operation, before, actor, minted_count, moment)
-        return consistent.state_after_operation(before, actor, minted_count, operation, moment)
+        return consistent_buckets.state_after_operation(
+            before, actor, minted_count, operation, moment
+        )
 
     def _replace(
         self,

@@ -9,11 +9,11 @@ from msgspec import field
 from dynamo.core.datatypes.operations import Hold, MergeDumped, ObjectOperation, Result, Update
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Actor
-from dynamo.core.siblings import Context, DottedVersionVector, Siblings
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Context, DottedVersionVector, Siblings
 from dynamo.errors import NotReady
-from dynamo.node.extensions.ordering.modes import UpdateMode
-from dynamo.node.extensions.ordering.terms import Term
+from dynamo.node.extensions.paxos.modes import UpdateMode
+from dynamo.node.extensions.paxos.terms import Term
 from dynamo.node.requests.key_request import WriteRequest
 from dynamo.node.requests.phases import WriteAttempt
 

@@ -8,7 +8,7 @@ from dynamo.core.commands.channels import Audience
 from dynamo.core.commands.scripts import STEPS_MAX, run_script
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.operations import Result, Script
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 from dynamo.errors import Overloaded
 from dynamo.lua.sandbox import Sandbox
 

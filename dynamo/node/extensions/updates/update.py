@@ -1,6 +1,6 @@
 """An update of a data type, step by step (`UpdateSteps.run`). Usually a batch does steps 1 to 4.
 
-In an ordered (linearizable) Redis database, `ordered.py` adds a ballot to step 2 and a stamp to
+In an ordered (linearizable) Redis database, `paxos_steps.py` adds a ballot to step 2 and a stamp to
 step 3, and steps 5 and 6 are not needed. Several commands on a key may take the steps together
 (`groups.py`). A conditional put or delete, and each request in a consistent bucket, is an update
 too (`objects.py`).
@@ -32,11 +32,10 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import Final
 
-from dynamo.core.backoff import next_pause_s
-from dynamo.core.chunks.forest import Unfinished
 from dynamo.core.chunks.heads import roots_in
+from dynamo.core.chunks.workspace import Unfinished
+from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import clock_of, decode_clock, decode_context
 from dynamo.core.datatypes.operations import (
     GroupUpdate,
     ObjectOperation,
@@ -46,11 +45,12 @@ from dynamo.core.datatypes.operations import (
     Update,
 )
 from dynamo.core.datatypes.versions import pack, unpacker
-from dynamo.core.features import Feature
+from dynamo.core.encoding.codec import clock_of, decode_clock, decode_context
 from dynamo.core.ids import Key, NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.siblings import EMPTY
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.support.backoff import next_pause_s
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import (
     ChunksMissing,
     CodecError,
@@ -59,9 +59,9 @@ from dynamo.errors import (
     Outranked,
     QuorumError,
 )
-from dynamo.node.extensions.ordering.modes import UpdateModes
-from dynamo.node.extensions.ordering.terms import CannotCoordinate, Terms
-from dynamo.node.extensions.updates import ordered
+from dynamo.node.extensions.paxos.modes import UpdateModes
+from dynamo.node.extensions.paxos.terms import CannotCoordinate, Terms
+from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder, to_message
 from dynamo.node.extensions.updates.groups import UpdateGroups
 from dynamo.node.extensions.updates.last_winners import LastWinners
@@ -146,8 +146,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                     raise
                 return
             except Outranked as error:  # the update has had no effect yet
-                await ordered.begin_again(self._view, self._terms, request, error, pause_s)
-            pause_s = next_pause_s(pause_s, ordered.PAUSE_S_MIN, ordered.PAUSE_S_MAX)
+                await paxos_steps.begin_again(self._view, self._terms, request, error, pause_s)
+            pause_s = next_pause_s(pause_s, paxos_steps.PAUSE_S_MIN, paxos_steps.PAUSE_S_MAX)
 
     async def _coordinate(self, request: AnyUpdateRequest) -> None:
         attempt = request.attempt
@@ -162,7 +162,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                     await self._read(request)
                 # 3, 4. Apply (`make_state_function`), and write with a stamp: the second phase.
                 await self._update_writer.store(request)
-            except ordered.Unreplicated as unreplicated:
+            except paxos_steps.Unreplicated as unreplicated:
                 await self._update_writer.replicate(request, unreplicated.found)
                 raise
         except DynamoError as error:
@@ -208,7 +208,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     async def _read(self, request: AnyUpdateRequest) -> None:
         if request.phase is QUEUED:  # otherwise a batch has done these steps
             self._writer.check_route(request.encoded, request.write, request.trace)
-            await ordered.await_ballot(self._terms, request)
+            await paxos_steps.await_ballot(self._terms, request)
             self._updater.begin_read(request)
             request.phase = ROUTED
         until_s = min(request.deadline_s, request.attempt.sends_until_s)
@@ -226,7 +226,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                 tally_of(route, quorum)
             except QuorumError:  # skip the read of an update whose write would be refused
                 return FallbackReason.PLACEMENT
-        if not ordered.take_ballot(self._terms, request):
+        if not paxos_steps.take_ballot(self._terms, request):
             return FallbackReason.TERM
         self._updater.begin_read(request)
         if request.attempt.term is not None:
@@ -327,7 +327,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
 
     def end(self, request: AnyUpdateRequest) -> None:
         if request.attempt.term is not None:
-            ordered.end(request, request.attempt.term)
+            paxos_steps.end(request, request.attempt.term)
             if self._groups.reading.get(request.encoded) is request:
                 self._groups.release(request.encoded)
         if request.object_operation is not None:

@@ -10,10 +10,10 @@ from functools import lru_cache
 from typing import Final
 
 from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
-from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.heads import roots_in
+from dynamo.core.chunks.workspace import Forest
+from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes import updates
-from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
     Delete,
     GroupUpdate,
@@ -24,18 +24,18 @@ from dynamo.core.datatypes.operations import (
     makes_no_members,
     names_an_instant,
 )
+from dynamo.core.datatypes.update_context import Moment
 from dynamo.core.dumps.restoring import state_after_restore
-from dynamo.core.expiry import NEVER_MS
-from dynamo.core.features import Feature
+from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import TAG_BYTE, Actor, generation_of
-from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities, majority
-from dynamo.core.siblings import Siblings, join_contexts
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, are_majorities, majority
+from dynamo.core.versioning.siblings import Siblings, join_contexts
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, QuorumError, RequestError
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.collections.forests import KeyForests
-from dynamo.node.extensions.ordering.modes import UpdateMode, UpdateModes
-from dynamo.node.extensions.ordering.terms import Terms
-from dynamo.node.extensions.updates import ordered
+from dynamo.node.extensions.collections.workspaces import KeyForests
+from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModes
+from dynamo.node.extensions.paxos.terms import Terms
+from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.extensions.updates.objects import ObjectUpdater
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
 from dynamo.node.extensions.updates.script_runner import ScriptRunner
@@ -218,14 +218,14 @@ class Updater:
         )
         forest = self._forest_for(request, update, held, before)
         stamping = (
-            ordered.stamping(self._terms, request, before)
+            paxos_steps.stamping(self._terms, request, before)
             if request.attempt.read_condition
             else None
         )
         if stamping is not None:
             self._estimate_round_trip(request.attempt, since_read_s)
             if request.attempt.hold:
-                update = ordered.apply_rename_lock(request, request.attempt.hold, stamping)
+                update = paxos_steps.apply_rename_lock(request, request.attempt.hold, stamping)
         if stamping is not None or not keeps_resets(
             self._view, request.encoded, request.read, request.write
         ):

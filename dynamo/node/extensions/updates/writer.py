@@ -10,14 +10,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.forest import Unfinished
 from dynamo.core.chunks.heads import content_bytes, roots_in, roots_of
+from dynamo.core.chunks.workspace import Unfinished
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.datatypes.operations import Delete, GroupUpdate, Script, adds_no_data
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.siblings import Siblings
-from dynamo.core.tally import QuorumVerdict, Tally
+from dynamo.core.quorums.tally import QuorumVerdict, Tally
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import (
     ChunksMissing,
     DeadlineExceeded,
@@ -28,7 +28,7 @@ from dynamo.errors import (
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import QUICK_S, ChunkCopier
-from dynamo.node.extensions.collections.forests import KeyForests
+from dynamo.node.extensions.collections.workspaces import KeyForests
 from dynamo.node.extensions.space.quorum_space import QuorumSpace
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.phases import Writing
@@ -117,7 +117,7 @@ class UpdateWriter:
         """Copy the key's chunks to the new replicas that the quorum needs, before the write.
 
         If that fails, the update is refused without effect. Usually the chunks were pre-copied
-        (`chunks/ahead_of_moves.py`), and this takes one round trip.
+        (`chunks/precopier.py`), and this takes one round trip.
         """
         key, route = request.encoded, self._writer.route_of(request)
         left, clock_s = deque(self.replicas_lacking_chunks(request, route)), self._ctx.loop.time

@@ -14,8 +14,8 @@ from functools import partial
 from typing import TypeGuard
 
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import ReadQuorum
-from dynamo.core.siblings import Siblings
+from dynamo.core.quorums.quorum import ReadQuorum
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime

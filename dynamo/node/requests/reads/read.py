@@ -19,13 +19,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import clock_of, encode_siblings
-from dynamo.core.deaths import is_dead
+from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import ReadQuorum
+from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.quorums.quorum import ReadQuorum
+from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
 from dynamo.core.receipts import QuorumTrace
-from dynamo.core.siblings import EMPTY, Siblings
-from dynamo.core.tally import QuorumVerdict, ReadTally
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import (
     CodecError,
     DeadlineExceeded,

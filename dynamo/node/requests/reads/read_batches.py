@@ -16,9 +16,9 @@ from functools import partial
 from msgspec import Struct
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import clock_of, decode_clock, decode_siblings
+from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum_requirements import min_acks, requirements_of, usual_min_acks
+from dynamo.core.quorums.requirements import min_acks, requirements_of, usual_min_acks
 from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.context import NodeContext

@@ -3,9 +3,9 @@
 from collections.abc import Mapping, Sequence
 
 from dynamo.core.cluster.ring import Slot
-from dynamo.core.codec import clock_of, encode_siblings
+from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.siblings import Siblings
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext

@@ -1,8 +1,8 @@
 """Collects and merges the replicas' answers to one read. Does no I/O."""
 
-from dynamo.core.codec import clock_of, decode_clock, decode_siblings
+from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.siblings import EMPTY, DottedVersionVector, Siblings
+from dynamo.core.versioning.siblings import EMPTY, DottedVersionVector, Siblings
 from dynamo.rpc.messages.replicas import MISSING
 
 

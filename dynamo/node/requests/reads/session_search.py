@@ -16,12 +16,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
-from dynamo.core.codec import decode_siblings
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
+from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.encoding.session_tokens import HOME_BYTES, SessionEntry, SessionState
 from dynamo.core.ids import NodeId
-from dynamo.core.metrics import Count, Metric
-from dynamo.core.session_tokens import HOME_BYTES, SessionEntry, SessionState
-from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.calls import Send, call, call_all, held_clock
 from dynamo.node.context import NodeContext

@@ -34,9 +34,15 @@ one of the missing replicas returns.
 from collections.abc import Callable, Iterable
 
 from dynamo.core.cluster.ring import Slot
-from dynamo.core.codec import decode_clock
+from dynamo.core.encoding.codec import decode_clock
 from dynamo.core.ids import NodeId
-from dynamo.core.siblings import Context, DottedVersionVector, ShortContext, Siblings, join_contexts
+from dynamo.core.versioning.siblings import (
+    Context,
+    DottedVersionVector,
+    ShortContext,
+    Siblings,
+    join_contexts,
+)
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.calls import Send, fan_out
 from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet

@@ -1,11 +1,12 @@
 """Versions of detached writes: writes coordinated by a node that holds no copy of the key.
 
 They happen while no primary can be reached. A dot declares the earlier dots of its actor gone,
-unless its state has their values (`core/siblings.py`). So there are two kinds of actors:
+unless its state has their values (`core/versioning/siblings.py`). So there are two kinds of actors:
 
 * A write that replaces all values of its key may as well replace this node's earlier ones. All such
   writes of a process share one actor, and need no memory. Deletes and values that expire are left
-  out: they end older concurrent values (`core/conflicts.py`), which would show again without them.
+  out: they end older concurrent values (`core/objects/conflicts.py`), which would show again
+  without them.
 * Any other write uses an actor that is new for its key, and its state is kept in memory for the
   next write to start from. That memory is dropped as soon as a node returns. From then on the
   values may be replaced and collected unseen, and sending them again would bring them back. So each
@@ -16,9 +17,9 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import NamedTuple
 
-from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import Actor
-from dynamo.core.siblings import Siblings
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.storage.objects import MakeState
 
 BYTES_MAX = 16 * 2**20

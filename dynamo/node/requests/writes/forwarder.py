@@ -13,7 +13,7 @@ from typing import Any
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import N_MAX
+from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import (
     DeadlineExceeded,

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import (
+from dynamo.core.encoding.codec import (
     decode_context,
     decode_siblings,
     decode_value,
@@ -22,9 +22,9 @@ from dynamo.core.codec import (
     uncompressed_bytes,
 )
 from dynamo.core.ids import Key, NodeId
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.siblings import Context, ShortContext
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Context, ShortContext
 from dynamo.errors import BadRequest, CodecError, DynamoError, ProtocolError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView

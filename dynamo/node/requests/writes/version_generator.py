@@ -3,8 +3,9 @@
 Usually the new state continues from the node's own copy of the key, and is stored there. A detached
 write (`detached_actors.py`) continues from all that the node knows of the key, and is only sent. It
 is for nodes that hold no copy, or whose disk hangs, and for a while after the own copy failed to
-store something: a dot that follows a state that may be lost needs a new actor (`core/actors.py`),
-and while a disk is full, each write would add a clock entry that stays forever.
+store something: a dot that follows a state that may be lost needs a new actor
+(`core/versioning/actors.py`), and while a disk is full, each write would add a clock entry that
+stays forever.
 
 `state_after` makes the state in both cases. What the write replaces follows from the bucket's
 policy and everything that this node holds of the key: its own copy and its hints.
@@ -17,22 +18,22 @@ from functools import partial
 
 from msgspec import Struct
 
-from dynamo.core.backoff import next_pause_s
-from dynamo.core.codec import (
+from dynamo.core.encoding.codec import (
     encode_siblings,
     is_of_level_2,
     is_tombstone,
     siblings_bytes,
     uncompressed_bytes,
 )
-from dynamo.core.conflicts import apply_policy, state_after_write
-from dynamo.core.expiry import expired_dots
-from dynamo.core.hidden_writes import hidden_by_write
+from dynamo.core.expiry.expiry_times import expired_dots
 from dynamo.core.ids import Actor, decode_key
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Context, Siblings, join_contexts
-from dynamo.core.touches import is_touch, state_after_touch
+from dynamo.core.objects.conflicts import apply_policy, state_after_write
+from dynamo.core.objects.hidden_writes import hidden_by_write
+from dynamo.core.objects.touches import is_touch, state_after_touch
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.support.backoff import next_pause_s
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
 from dynamo.errors import BadRequest, NotReady, Overloaded, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -69,7 +70,7 @@ class PutChange(Struct):
 
     Attributes:
         is_blind: `context` is the node's own, so it does not show what the client has seen.
-        hidden: what it has replaced, unknown to its client (`core/hidden_writes.py`).
+        hidden: what it has replaced, unknown to its client (`core/objects/hidden_writes.py`).
     """
 
     key: bytes

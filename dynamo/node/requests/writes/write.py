@@ -32,11 +32,11 @@ from functools import partial
 from typing import Protocol
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import clock_of
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import WriteQuorum
+from dynamo.core.quorums.quorum import WriteQuorum
+from dynamo.core.quorums.tally import QuorumVerdict, Tally
 from dynamo.core.receipts import QuorumTrace
-from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import (
     BadRequest,
     DeadlineExceeded,

@@ -17,7 +17,7 @@ from dynamo.core.buckets.property_rules import DEFAULTS, DEPTH_MAX, TYPE_DEFAULT
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
 from dynamo.core.cluster.facts import PROPERTIES, Fact, FactRegistry
 from dynamo.core.ids import Bucket, NodeId
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest, CodecError, ConfigError
 
 N1 = NodeId("n1")

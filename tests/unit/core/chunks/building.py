@@ -1,13 +1,13 @@
 """Builds the states of large collections, for tests of what stores and carries them."""
 
 from dynamo.core.chunks.edits import edited
-from dynamo.core.chunks.forest import ChunksInMemory, Forest
 from dynamo.core.chunks.heads import CHUNKED, Tries, head_body, roots_in
-from dynamo.core.codec import encode_value
+from dynamo.core.chunks.workspace import ChunksInMemory, Forest
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
 from dynamo.core.datatypes.versions import pack
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import encode_value
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 
 
 def chunked_hash(fields, *, after=EMPTY, actor=b"builder1", leaf_bytes=64):

@@ -5,16 +5,16 @@ import sys
 import pytest
 
 from dynamo.core.chunks import budget
-from dynamo.core.chunks import forest as forests
+from dynamo.core.chunks import workspace as forests
 from dynamo.core.chunks.edits import edited
-from dynamo.core.chunks.forest import ChunksInMemory, Forest
 from dynamo.core.chunks.heads import roots_in
+from dynamo.core.chunks.workspace import ChunksInMemory, Forest
 from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.members import selector
 from dynamo.core.datatypes.members.queries import AtRandom, EqualTo, InRange
-from dynamo.core.siblings import EMPTY
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest
 from tests.unit.core.chunks.twins import finished
 

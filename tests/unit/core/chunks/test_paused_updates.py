@@ -2,12 +2,12 @@
 
 import pytest
 
-from dynamo.core.chunks.forest import ChunksInMemory, Forest, Unfinished
+from dynamo.core.chunks.workspace import ChunksInMemory, Forest, Unfinished
 from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.members.chunked import first_dot
-from dynamo.core.siblings import EMPTY
+from dynamo.core.versioning.siblings import EMPTY
 from tests.unit.core.chunks.twins import finished
 
 ACTOR = b"replica0"

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 from dynamo.core.chunks import edits, trie
 from dynamo.core.chunks.chunk import children_of, decode_chunk
 from dynamo.core.chunks.edits import edited
-from dynamo.core.chunks.forest import ChunksInMemory, Forest
 from dynamo.core.chunks.heads import CHUNKED, roots_of
-from dynamo.core.codec import encode_siblings, encode_value
-from dynamo.core.siblings import EMPTY
+from dynamo.core.chunks.workspace import ChunksInMemory, Forest
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from tests.unit.core.chunks.building import chunked_hash
 
 KEYS = st.lists(st.sampled_from([0, 1, 16, 255]), max_size=3).map(bytes)

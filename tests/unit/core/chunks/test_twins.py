@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from dynamo.core.chunks.edits import edited
-from dynamo.core.chunks.forest import ChunksInMemory, Forest
+from dynamo.core.chunks.workspace import ChunksInMemory, Forest
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Touch
 from tests.planted import collection_bugs as bugs

@@ -8,18 +8,18 @@ import itertools
 from contextlib import ExitStack
 from unittest.mock import patch
 
-from dynamo.core.chunks import forest as forests
-from dynamo.core.chunks.forest import ChunksInMemory, Forest, Unfinished
+from dynamo.core.chunks import workspace as forests
 from dynamo.core.chunks.heads import roots_in
-from dynamo.core.codec import encode_siblings
+from dynamo.core.chunks.workspace import ChunksInMemory, Forest, Unfinished
 from dynamo.core.datatypes import bulk, editor, join, updates
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.members import rewrite
 from dynamo.core.datatypes.members.queries import InRange
 from dynamo.core.datatypes.members.selector import select
-from dynamo.core.deaths import is_dead
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import encode_siblings
+from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.versioning.siblings import EMPTY
 from tests.unit.core.datatypes.model import Broken
 
 NAMES = [b"m%d" % at for at in range(12)]

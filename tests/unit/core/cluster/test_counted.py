@@ -9,9 +9,9 @@ from dynamo.core.buckets.bucket_changes import decode_changes
 from dynamo.core.cluster.facts import Fact, Revision, decode_fact
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.cluster.placement import decode_placement
-from dynamo.core.moves.survey import decode_progress
+from dynamo.core.rebalancing.move_progress import decode_progress
 from dynamo.errors import CodecError
-from tests.unit.core.moves.clusters import born
+from tests.unit.core.rebalancing.clusters import born
 
 PLACEMENT = born(3, "ab", partitions=8).to_fact()
 MANY = 200_000

@@ -15,7 +15,7 @@ from dynamo.core.cluster.ring import PARTITIONS_MAX, Ring, Route
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ConfigError
 from tests.unit.core.cluster.rings import moving, ring_in_order
-from tests.unit.core.moves.clusters import born, seats
+from tests.unit.core.rebalancing.clusters import born, seats
 
 FOUR = ring_in_order("abcd", 4)
 

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.cluster.token_ring import placement_of_tokens
-from dynamo.core.quorum import N_MAX
+from dynamo.core.quorums.quorum import N_MAX
 from tests.unit.node.replicas import record
 
 RECORDED = [

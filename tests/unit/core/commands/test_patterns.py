@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.commands.patterns import Pattern
-from dynamo.core.steps import Steps
+from dynamo.core.support.work_units import Steps
 
 
 def matcher(text):

@@ -9,8 +9,8 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.operations import Add, AddInteger, Script, SetText, Touch, Update
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS, Moment, state_after_update
-from dynamo.core.siblings import EMPTY
 from dynamo.core.users.permissions import Permission
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.lua.sandbox import Sandbox
 
 SWAP = b"""if (redis.call('get', 'k') or '') ~= ARGV[1] then return 0 end

@@ -30,7 +30,7 @@ from dynamo.core.datatypes.operations import (
     Trim,
     Update,
 )
-from dynamo.core.siblings import EMPTY
+from dynamo.core.versioning.siblings import EMPTY
 
 STEPS = 24
 

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.chunks.forest import ChunksInMemory, Forest, Unfinished
+from dynamo.core.chunks.workspace import ChunksInMemory, Forest, Unfinished
 from dynamo.core.datatypes.content import ContentNode, Kind, Text
 from dynamo.core.datatypes.lists import between
 from dynamo.core.datatypes.members import chunked

@@ -5,7 +5,6 @@ from random import Random
 import msgpack
 import pytest
 
-from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.datatypes import hyperloglog, updates
 from dynamo.core.datatypes.content import Kind, parse_number
 from dynamo.core.datatypes.join import content_of, values_of
@@ -28,9 +27,10 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.updates import MEMBERS_MAX, Moment, state_after_update
 from dynamo.core.datatypes.versions import unpack_content
-from dynamo.core.expiry import expired_dots
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import encode_siblings, encode_value
+from dynamo.core.expiry.expiry_times import expired_dots
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError
 from tests.unit.core.datatypes import model
 

@@ -4,7 +4,6 @@ import itertools
 
 import pytest
 
-from dynamo.core.codec import encode_siblings
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.merging.resets import KEPT_MS
@@ -19,8 +18,9 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.updates import can_shrink
 from dynamo.core.datatypes.versions import Origins, Version, resets_of, to_value, to_version
-from dynamo.core.deaths import is_collectable, is_dead, tombstone_for
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import encode_siblings
+from dynamo.core.objects.dead_keys import is_collectable, is_dead, tombstone_for
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import CodecError
 from tests.unit.core.datatypes.model import Replica, read
 

@@ -2,8 +2,8 @@
 
 from collections import Counter
 
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.reports.vitals import Counts, Moving, NodeHealth, Quorums, Situation, Vitals
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.reports.node_health import Counts, Moving, NodeHealth, Quorums, Situation, Vitals
 
 NOW_MS = 1_795_000_000_000
 

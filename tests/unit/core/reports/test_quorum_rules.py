@@ -5,10 +5,10 @@ from hypothesis import strategies as st
 
 from dynamo.core.cluster.placement import Seat, first_placement
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.reports.evidence import Evidence
+from dynamo.core.quorums.tally import QuorumVerdict, ReadTally, Tally
+from dynamo.core.reports.health_summary import Evidence
 from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.verdict import judge
-from dynamo.core.tally import QuorumVerdict, ReadTally, Tally
 from tests.unit.core.reports.situations import needing, replicas_of, situation
 
 USUAL = {needing(3, 2): ["type default"]}

@@ -3,10 +3,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from dynamo.core.reports.holdings import KeptHints
+from dynamo.core.reports.local_copies import KeptHints
+from dynamo.core.reports.node_health import Counts, Latencies, Moving
 from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.core.reports.verdict import judge
-from dynamo.core.reports.vitals import Counts, Latencies, Moving
 from tests.unit.core.reports.situations import needing, replicas_of, situation
 
 HINTS = {"hints": [KeptHints(target="n3", hints=1209)]}

@@ -10,7 +10,7 @@ import pytest
 
 from dynamo.api import large_answers
 from dynamo.api.large_answers import LargeAnswers
-from dynamo.core.metrics import values_by_name
+from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import Overloaded
 from dynamo.http.server import connection
 from tests.unit.http.nodes import running, until

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from dynamo.core.quorum import Conflicts, ReadQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.errors import QuorumError
 from dynamo.http.resources import buckets
 from tests.unit.http.nodes import PROPERTIES, TYPE_PROPERTIES, running, until

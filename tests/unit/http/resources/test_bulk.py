@@ -6,7 +6,7 @@ from base64 import b64encode
 
 import pytest
 
-from dynamo.core.bulk import BYTES_MAX, KEYS_MAX
+from dynamo.core.bulk.bulk import BYTES_MAX, KEYS_MAX
 from dynamo.core.users.permissions import Permission
 from tests.unit.http import nodes
 from tests.unit.http.nodes import HeldReads, add_members, running, until

@@ -7,9 +7,9 @@ import pytest
 
 from dynamo import Client, UsageWarning
 from dynamo.api.contexts import Contexts, context_for_key
-from dynamo.core.codec import bind_context, decode_context, encode_context
+from dynamo.core.encoding.codec import bind_context, decode_context, encode_context
 from dynamo.core.ids import Key
-from dynamo.core.siblings import ShortContext
+from dynamo.core.versioning.siblings import ShortContext
 from tests.unit.http.talk import serving
 
 CARTS = "/types/multi/buckets/carts"

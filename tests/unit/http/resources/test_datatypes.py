@@ -12,7 +12,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.updates import MEMBERS_MAX, Moment, state_after_update
 from dynamo.core.datatypes.versions import DEPTH_MAX
-from dynamo.core.siblings import EMPTY
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest
 from dynamo.http.datatype_json import parse_update
 from tests.unit.http.nodes import running

@@ -11,8 +11,8 @@ from prometheus_client.openmetrics.parser import (
 from prometheus_client.parser import text_string_to_metric_families as text_families
 
 from chaos.checkers.recordings.values import make_incompressible_text
-from dynamo.core.metrics import Count, Gauge, Histogram, HistogramBuckets
 from dynamo.core.reports.verdict import judge
+from dynamo.core.support.metrics import Count, Gauge, Histogram, HistogramBuckets
 from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.node.reports import reports
 from dynamo.node.stats import Counters, Stats

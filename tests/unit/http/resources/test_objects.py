@@ -5,9 +5,9 @@ import re
 
 import pytest
 
-from dynamo.core.codec import encode_context
+from dynamo.core.encoding.codec import encode_context
 from dynamo.core.ids import Actor, Key
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.receipts import decode_receipt
 from dynamo.http.render import http_date
 from dynamo.node.requests.tracing import Trace

@@ -3,7 +3,7 @@ from urllib.parse import quote
 
 import pytest
 
-from dynamo.core.codec import index_entries
+from dynamo.core.encoding.codec import index_entries
 from dynamo.core.queries import rows
 from dynamo.node.extensions.coverage import queries, query_answers
 

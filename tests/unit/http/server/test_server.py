@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from dynamo.api.api import Api
-from dynamo.core.metrics import values_by_name
+from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import StartupError
 from dynamo.http.flow import bodies
 from dynamo.http.server import clients, connection, sender

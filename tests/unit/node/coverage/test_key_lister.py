@@ -6,11 +6,11 @@ import random
 import pytest
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
-from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, encode_key
-from dynamo.core.quorum import Conflicts, ReadQuorum
-from dynamo.core.siblings import EMPTY
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.extensions.coverage import key_lister as listings
 from dynamo.node.extensions.coverage.key_lister import LOOK_AHEAD, KeyLister

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import Conflicts, ReadQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.errors import (
     DeadlineExceeded,
     DynamoError,

@@ -3,11 +3,11 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.queries.rows import row_start
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Siblings
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.node.extensions.coverage import value_rows
 from dynamo.node.extensions.coverage.value_rows import UNUSED_S_MAX, RowsCache, RowStarts
 

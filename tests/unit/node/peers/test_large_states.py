@@ -6,9 +6,9 @@ import tracemalloc
 
 import pytest
 
-from dynamo.core.codec import encode_siblings
+from dynamo.core.encoding.codec import encode_siblings
 from dynamo.core.ids import Actor
-from dynamo.core.siblings import EMPTY
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, Overloaded, PeerLost
 from dynamo.node.part import IncomingCall
 from dynamo.node.peers import large_states as module

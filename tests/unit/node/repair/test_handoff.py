@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.membership import MemberState
-from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
+from dynamo.core.encoding.codec import clock_of, decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
 from dynamo.node.membership.cluster_view import ClusterView

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.placement import Seat, first_placement
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.errors import BadRequest, Corrupted, PeerLost
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.repair.hint_expiry import HINTS_AT_ONCE, PAUSE_FACTOR, HintAge, HintExpiry

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from chaos.simulation.loop import simulate
 from chaos.simulation.world import until
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.codec import clock_of
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import Bucket
 from dynamo.core.merkle import HashTree, digest_of, leaves_of, position_of
 from dynamo.node.pacing import Pacer

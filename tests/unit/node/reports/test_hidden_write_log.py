@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.quorum import Conflicts
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.reports.hidden_writes import KEPT_S
 from dynamo.core.values import Value
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog

@@ -1,4 +1,4 @@
-from dynamo.core.metrics import Count, Gauge
+from dynamo.core.support.metrics import Count, Gauge
 from dynamo.node.reports.last_minute import LastMinute
 
 

@@ -1,5 +1,5 @@
-from dynamo.core.metrics import Gauge
-from dynamo.core.reports.vitals import Counts
+from dynamo.core.reports.node_health import Counts
+from dynamo.core.support.metrics import Gauge
 from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.stats import Stats

@@ -2,7 +2,7 @@ import asyncio
 from unittest.mock import AsyncMock
 
 from dynamo.errors import NotReady
-from dynamo.node.reports.shared import SingleFlight
+from dynamo.node.reports.single_flight import SingleFlight
 
 
 async def test_callers_share_an_answer_or_a_failure_until_the_stamp_changes():

@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from dynamo.core.codec import clock_of, encode_siblings
+from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.siblings import EMPTY
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError, NotReady, PeerLost
 from dynamo.node.peers.put_batches import PutBatches
 from dynamo.node.replica.batches import BatchAnswers

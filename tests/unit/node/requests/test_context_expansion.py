@@ -8,13 +8,26 @@ from typing import Any, NamedTuple
 import pytest
 
 from dynamo.core.cluster.ring import Slot
-from dynamo.core.codec import clock_of, encode_context, encode_siblings
+from dynamo.core.encoding.codec import clock_of, encode_context, encode_siblings
 from dynamo.core.ids import Actor, NodeId
-from dynamo.core.siblings import EMPTY, WHOLE_CONTEXT_ACTORS_MAX, Context, ShortContext, Siblings
+from dynamo.core.versioning.siblings import (
+    EMPTY,
+    WHOLE_CONTEXT_ACTORS_MAX,
+    Context,
+    ShortContext,
+    Siblings,
+)
 from dynamo.errors import PeerLost
 from dynamo.node.requests.writes.context_expansion import ContextExpander
 from dynamo.rpc.messages.replicas import CopyHeld
-from tests.unit.core.model_causality import NOTHING_SHOWN, Event, Message, Replica, Shown, World
+from tests.unit.core.versioning.model_causality import (
+    NOTHING_SHOWN,
+    Event,
+    Message,
+    Replica,
+    Shown,
+    World,
+)
 
 KEY = b"k"
 A, B, C = (Actor(name * 8) for name in (b"a", b"b", b"c"))

@@ -3,7 +3,7 @@
 import itertools
 
 from dynamo.core.ids import Actor
-from dynamo.core.siblings import EMPTY, Context, Siblings
+from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
 from dynamo.node.requests.writes.detached_actors import DetachedActors
 
 

@@ -3,13 +3,13 @@
 import pytest
 
 from dynamo.api.databases import DATABASES
-from dynamo.core.codec import encode_value
 from dynamo.core.datatypes.operations import Delete, Update
 from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Key
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.siblings import EMPTY
-from dynamo.node.extensions.updates import ordered
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.versioning.siblings import EMPTY
+from dynamo.node.extensions.updates import paxos_steps
 from tests.unit.http.nodes import running
 
 
@@ -19,8 +19,8 @@ async def test_a_merging_write_that_arrives_after_the_read_is_never_taken_for_re
     async with running() as node:
         coordinator, key = node.coordinator, Key(*DATABASES[0], b"k")
         delete = coordinator.update(key, Update((Delete(),)), *quorums, timeout_s=5)
-        await ordered.await_ballot(node.terms, delete)
+        await paxos_steps.await_ballot(node.terms, delete)
         delete.attempt.route, delete.holders = node.view.route(delete.encoded, 1, sloppy=False), 1
         for _ in range(2):
-            with pytest.raises(ordered.Unreplicated):
-                ordered.stamping(node.terms, delete, arrived)
+            with pytest.raises(paxos_steps.Unreplicated):
+                paxos_steps.stamping(node.terms, delete, arrived)

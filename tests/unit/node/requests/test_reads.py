@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from dynamo.core.cluster.ring import Slot
-from dynamo.core.codec import clock_of, decode_siblings, encode_siblings, encode_value
+from dynamo.core.encoding.codec import clock_of, decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import Actor, NodeId
-from dynamo.core.quorum import ReadQuorum
-from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, PeerLost
 from dynamo.node.requests.reads.read import CopyRemoved, Read
 from dynamo.node.stats import Counters

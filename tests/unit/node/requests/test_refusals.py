@@ -4,9 +4,9 @@ import math
 
 import pytest
 
-from dynamo.core.codec import clock_of, encode_siblings
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import clock_of, encode_siblings
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import PlacementAhead, PlacementPassed
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaPut

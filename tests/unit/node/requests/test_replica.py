@@ -6,10 +6,10 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from dynamo.core.codec import decode_value, encode_siblings, encode_value
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import decode_value, encode_siblings, encode_value
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError, Corrupted, StorageError
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters

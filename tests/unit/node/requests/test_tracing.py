@@ -6,11 +6,11 @@ import logging
 import pytest
 
 from dynamo.core.cluster.ring import Slot
-from dynamo.core.codec import clock_of, encode_siblings
+from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import Actor, NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome, QuorumTrace, ReplicaAnswer, version_tag
-from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import Overloaded, PeerLost, PeerUnreachable, QuorumError, StorageError
 from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.tracing import Trace

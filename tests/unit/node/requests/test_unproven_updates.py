@@ -6,16 +6,16 @@ from unittest.mock import patch
 import pytest
 
 from dynamo.api.databases import DATABASES
-from dynamo.core.codec import encode_value
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.siblings import EMPTY
-from dynamo.core.stamps import set_ballot, stamp_after
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.versioning.siblings import EMPTY
+from dynamo.core.versioning.stamps import set_ballot, stamp_after
 from dynamo.errors import DeadlineExceeded, Outranked, QuorumError
-from dynamo.node.extensions.updates import ordered, updater
+from dynamo.node.extensions.updates import paxos_steps, updater
 from tests.unit.http.nodes import running
 
 KEY = Key(*DATABASES[0], b"k")
@@ -48,11 +48,11 @@ async def test_a_merging_write_that_arrives_after_the_write_back_needs_another()
     value = encode_value(to_value(Version({}), 0))
     replicated = EMPTY.write(b"a" * 8, value, {}, 0)
     async with running() as node:
-        await ordered.await_ballot(node.terms, request := increment(node))
+        await paxos_steps.await_ballot(node.terms, request := increment(node))
         request.attempt.replicated_version = request.attempt.read_condition, replicated.clock()
-        assert ordered.stamping(node.terms, request, replicated)
-        with pytest.raises(ordered.Unreplicated):
-            ordered.stamping(node.terms, request, replicated.write(b"b" * 8, value, {}, 0))
+        assert paxos_steps.stamping(node.terms, request, replicated)
+        with pytest.raises(paxos_steps.Unreplicated):
+            paxos_steps.stamping(node.terms, request, replicated.write(b"b" * 8, value, {}, 0))
 
 
 async def test_no_expiry_is_final_if_the_read_of_all_primaries_fails():

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from dynamo.core.codec import decode_siblings, decode_value, encode_value
+from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_value
 from dynamo.core.ids import ACTOR_BYTES, Key, encode_key
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import EMPTY
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, HintsFull, StorageError
 from dynamo.node.requests.writes.version_generator import (
     OBJECT_BYTES_LARGE,

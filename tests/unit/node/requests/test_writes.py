@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.core.cluster.ring import Route, Slot
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import WriteQuorum
+from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.errors import (
     BadRequest,
     CommitFailed,

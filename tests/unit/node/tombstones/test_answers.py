@@ -5,9 +5,9 @@ import itertools
 
 import pytest
 
-from dynamo.core.codec import encode_siblings, encode_value
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, TombstoneState, digest_of
 from dynamo.rpc.messages.base import Reply, Request

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.core.codec import encode_siblings
+from dynamo.core.encoding.codec import encode_siblings
 from dynamo.core.ids import Actor
 from dynamo.core.reports.fields import KeyName
-from dynamo.core.siblings import EMPTY
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import PeerLost
 from dynamo.node.tombstones import collector
 from dynamo.node.tombstones.answers import KEYS_MAX

@@ -4,12 +4,12 @@ import contextlib
 
 import pytest
 
-from dynamo.core.codec import encode_siblings, encode_value
-from dynamo.core.siblings import EMPTY
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.node.calls import committed
-from dynamo.node.stores import watch
-from dynamo.node.tombstones import expired
+from dynamo.node.stores import removal_tracker
+from dynamo.node.tombstones import expired_keys
 from tests.planted import expiry_bugs
 from tests.unit.node.tombstone_cluster import LIVE, A, C, Cluster, key_named
 
@@ -71,7 +71,7 @@ async def test_a_key_is_in_the_list_that_its_state_belongs_in():
 
 
 async def test_collecting_a_key_delays_no_key_in_the_same_slot(monkeypatch):
-    monkeypatch.setattr(watch, "SLOTS", 1)
+    monkeypatch.setattr(removal_tracker, "SLOTS", 1)
     cluster = Cluster()
     await store(cluster, EXPIRING)
     await cluster.owner.store(other := key_named(b"other"), EXPIRING)
@@ -90,7 +90,7 @@ async def test_a_key_that_is_collected_before_it_is_durable_leaves_no_entry():
 
 
 async def test_the_keys_that_wait_in_a_long_list_are_estimated(monkeypatch):
-    monkeypatch.setattr(expired, "COUNTED_ENTRIES", 300)
+    monkeypatch.setattr(expired_keys, "COUNTED_ENTRIES", 300)
     cluster, states = Cluster(), [(key_named(b"%d" % n), EXPIRING) for n in range(800)]
     await committed(lambda done: cluster.owner.objects.merge_batch(states, done))
     await holders_after_a_look(cluster, 100)

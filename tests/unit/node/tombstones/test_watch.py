@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo.core.ids import Key, encode_key
-from dynamo.node.stores.watch import SLOTS, ProcessTimestamp, RemovalTracker
+from dynamo.node.stores.removal_tracker import SLOTS, ProcessTimestamp, RemovalTracker
 from dynamo.storage.records import partition_prefix, storage_key_of
 
 PARTITIONS = 4

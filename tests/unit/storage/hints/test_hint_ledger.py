@@ -13,9 +13,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
+from dynamo.core.encoding.codec import clock_of, decode_siblings, encode_siblings
 from dynamo.core.ids import Actor, NodeId
-from dynamo.core.siblings import EMPTY
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import HintsFull
 from dynamo.storage.hints.hint_format import HintCounts, unseal_hint, unseal_ledger, unseal_row
 from dynamo.storage.hints.hints import HintStore

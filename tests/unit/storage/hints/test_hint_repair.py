@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from dynamo.core.codec import clock_of
+from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import HintsFull
 from dynamo.storage.hints.hint_format import unseal_hint, unseal_row

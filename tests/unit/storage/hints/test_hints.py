@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
+from dynamo.core.encoding.codec import clock_of, decode_siblings, encode_siblings
 from dynamo.core.ids import Actor, Bucket, Key, NodeId, encode_bucket, encode_key
 from dynamo.errors import (
     BadRequest,

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import ChannelShareStatus

@@ -6,7 +6,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Address
 from dynamo.core.regions import changes
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
@@ -26,12 +26,12 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.admin import channel_shares
 from dynamo.node.extensions.regions.admin.reporter import RegionReporter
 from dynamo.node.extensions.regions.admin.share_changes import POLL_S, ShareChanges
-from dynamo.node.extensions.regions.sending.channels import ReplicationChannels
-from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.regions.sending.replication_streams import ReplicationChannels
+from dynamo.node.extensions.regions.services import Site
 from dynamo.node.membership.publisher import Publisher
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionShares
-from dynamo.settings import parse_address
+from dynamo.settings.toml_files import parse_address
 
 
 class RegionCommands(Part):

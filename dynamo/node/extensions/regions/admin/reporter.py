@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping, Sequence
 from msgspec.structs import replace
 
 from dynamo.core.ids import Bucket
-from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.core.regions.changes import fixed_in
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.core.reports.regions import (
@@ -16,12 +15,13 @@ from dynamo.core.reports.regions import (
     longest_time,
     slowest_key,
 )
+from dynamo.core.support.metrics import Count, Gauge, Metric
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.pinger import RemoteRegionStatus
-from dynamo.node.extensions.regions.sending.channels import ReplicationChannels
 from dynamo.node.extensions.regions.sending.large_keys import SLOW_S
+from dynamo.node.extensions.regions.sending.replication_streams import ReplicationChannels
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part

@@ -1,8 +1,9 @@
 """Begins, changes and ends the sharing of buckets, after asking local nodes and other regions.
 
 A region that was left out of a share may hold values that were collected since, so it comes back
-only empty. But nothing is collected while the regions differ in their terms (`proof.py`). So the
-mistake can be undone as long as another region of the share still has the former terms.
+only empty. But nothing is collected while the regions differ in their terms
+(`tombstone_collection.py`). So the mistake can be undone as long as another region of the share
+still has the former terms.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.features import Feature
+from dynamo.core.cluster.features import Feature
 from dynamo.core.regions import changes
 from dynamo.core.regions.changes import Sharing
 from dynamo.core.regions.region_config import (
@@ -29,7 +30,7 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, UnknownBucketType
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
-from dynamo.node.extensions.regions.proof import settle_s
+from dynamo.node.extensions.regions.tombstone_collection import settle_s
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publisher import Publisher
 from dynamo.rpc.messages.regions import ReadProspect, RegionFlush, RegionPing, RegionShares

@@ -18,17 +18,17 @@ from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
 from dynamo.core.merkle import SharedTree, TreeDescent, leaves_of
-from dynamo.core.quorum import N_MAX
+from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import DynamoError, NotReady, ProtocolError
+from dynamo.node.anti_entropy.comparison import NODES_MAX, bits_of
 from dynamo.node.calls import committed
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.generations.flusher import Flusher
+from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.regions.sending.outbox import PAGES_MAX, Outbox
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.regions.services import Site
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.sync.comparison import NODES_MAX, bits_of
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.regions import RegionDigests, RegionOwners, RegionTrees
 from dynamo.rpc.messages.replicas import KEYS_MAX

@@ -21,7 +21,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.chunks import CollectionTransfer
 from dynamo.node.extensions.regions.sending import pieces
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.regions.services import Site
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionDigests, RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX

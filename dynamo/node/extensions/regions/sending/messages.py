@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
-from dynamo.core.metrics import Count, Metric
 from dynamo.core.regions.region_config import REGIONS_MAX, RegionId
+from dynamo.core.support.metrics import Count, Metric
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext

@@ -19,7 +19,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.sending.large_keys import LargeKeySender
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.regions.services import Site
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX

@@ -27,11 +27,11 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, Overloaded
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
-from dynamo.node.extensions.regions.proof import settle_s
 from dynamo.node.extensions.regions.quorums import quorum_of, too_few
 from dynamo.node.extensions.regions.receiving import receive
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.regions.services import Site
+from dynamo.node.extensions.regions.tombstone_collection import settle_s
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.peers.large_states import INCOMING_BYTES_MAX, STATE_BYTES_MAX
 from dynamo.node.stores.stores import Stores

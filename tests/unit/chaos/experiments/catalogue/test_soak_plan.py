@@ -20,8 +20,8 @@ from chaos.faults.kinds import KINDS, FaultScope
 from chaos.faults.links import CutKind, Link
 from chaos.faults.schedule import KillTrigger, ScheduledFault
 from chaos.workloads.write_once import WriteOnce
-from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
+from dynamo.settings.schema import NodeConfig
 
 CLIENTS = ("c1", "c2")
 LINKS = frozenset(Link(a, b) for a in (*NODES, *CLIENTS) for b in NODES if a != b)

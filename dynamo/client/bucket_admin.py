@@ -1,0 +1,179 @@
+"""A bucket's listings, queries, properties and reports."""
+
+import json
+from collections.abc import AsyncIterator, Mapping
+from typing import Unpack
+
+from dynamo.client.answers import (
+    Json,
+    JsonObject,
+    expect_status,
+    json_object,
+)
+from dynamo.client.bucket_requests import LISTING_S, BucketRequests
+from dynamo.client.errors import BadAnswer, Denied, Unsupported
+from dynamo.client.indexes import Page, Query, Term
+from dynamo.client.options import ReadOptions
+from dynamo.client.paths import Name, admin_path, bucket_path, name_bytes
+from dynamo.client.requests import ClientRequest
+from dynamo.client.usage_warnings import (
+    warn_of_dropped_expiry,
+    warn_of_idle_resolver,
+    warn_of_misspelt,
+    warn_of_stand_ins,
+    why_no_siblings,
+)
+from dynamo.errors import DynamoError
+
+_CHECK_S = 1.0
+_CHECKED_MAX = 1000
+"""The most buckets tracked for once-per-bucket warnings, since there may be one per user."""
+
+
+class WholeBucket:
+    """The part of `BucketClient` that needs no codec, and the warnings given once for a bucket."""
+
+    def __init__(self, requests: BucketRequests) -> None:
+        self._requests = requests
+        self._client_parts = requests.client_parts
+        self._path = bucket_path(requests.bucket)
+
+    async def list_keys(
+        self,
+        *,
+        prefix: Name | None = None,
+        timeout_s: float = LISTING_S,
+        sloppy_quorum: bool | None = None,
+    ) -> AsyncIterator[str]:
+        """The keys that begin with `prefix`. Without a prefix, the whole bucket is read."""
+        start = None if prefix is None else name_bytes(prefix)
+        options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
+        async for key in self._client_parts.names(self._path, "keys", timeout_s, *options):
+            # nodes before 0.3.0 ignore the prefix
+            if not start or name_bytes(key).startswith(start):
+                yield key
+
+    async def count_keys(self, *, timeout_s: float = LISTING_S) -> int:
+        """The number of keys. The nodes read the whole bucket for it."""
+        request = ClientRequest(method="GET", path=f"{self._path}/count")
+        said = json_object(await self._client_parts.exchange(request, timeout_s))
+        if not isinstance(count := said.get("count"), int):
+            raise BadAnswer("a count of keys without 'count'", definite=True)
+        if said.get("primaries") == 0:
+            warn_of_stand_ins("some keys may be missing from the count")
+        return count
+
+    async def flush(self, *, timeout_s: float | None = None) -> None:
+        """Remove all keys, in all regions that share the bucket. Its properties stay."""
+        request = ClientRequest(method="POST", path=f"{self._path}/flush")
+        expect_status(await self._client_parts.exchange(request, timeout_s), 204, read=False)
+
+    def query(
+        self, field: str, first: Term, last: Term | None = None, *, timeout_s: float | None = None
+    ) -> AsyncIterator[str]:
+        """The keys with the term `first` in an index, or with one from `first` to `last`.
+
+        They come in the order of terms and keys, once for each term that matches. The field `$key`
+        has the keys themselves as its terms. `timeout_s` holds for each page.
+        """
+        return Query(self._client_parts, self._path, field, first, last).keys(timeout_s)
+
+    async def query_page(
+        self,
+        field: str,
+        first: Term,
+        last: Term | None = None,
+        *,
+        size: int = 100,
+        continuation: str | None = None,
+        timeout_s: float | None = None,
+    ) -> Page:
+        """One page of `query`, with its terms. Pass a page's `continuation` to get the next."""
+        query = Query(self._client_parts, self._path, field, first, last)
+        return await query.page(size, continuation, timeout_s)
+
+    async def properties(self, *, timeout_s: float | None = None) -> JsonObject:
+        """The bucket's properties, by name."""
+        request = ClientRequest(method="GET", path=f"{self._path}/props")
+        properties = json_object(await self._client_parts.exchange(request, timeout_s)).get("props")
+        if not isinstance(properties, dict):
+            raise BadAnswer("bucket properties without 'props'", definite=True)
+        return properties
+
+    async def set_properties(
+        self, changes: Mapping[str, Json], *, allow_unknown: bool = False
+    ) -> None:
+        """Change these properties and keep the others.
+
+        Warns of a name that looks like a misspelt known one, unless `allow_unknown`.
+        """
+        if not allow_unknown:
+            warn_of_misspelt(changes)
+        body = json.dumps({"props": dict(changes)}).encode()
+        headers = {"content-type": "application/json"}
+        path = f"{self._path}/props"
+        request = ClientRequest(
+            method="PUT", path=path, headers=headers, body=body, is_idempotent=True
+        )
+        expect_status(await self._client_parts.exchange(request), 204, read=False)
+
+    async def reset_properties(self) -> None:
+        """Reset the bucket to the properties of its type."""
+        request = ClientRequest(method="DELETE", path=f"{self._path}/props", is_idempotent=True)
+        expect_status(await self._client_parts.exchange(request), 204, read=False)
+
+    async def locate(self, key: Name) -> JsonObject:
+        """The partition of `key` and the nodes that hold it."""
+        return await self._get_report("locate", key)
+
+    async def local(self, key: Name) -> JsonObject:
+        """The copy of `key` on the node that answers."""
+        return await self._get_report("local", key)
+
+    async def clocks(self, key: Name, **options: Unpack[ReadOptions]) -> JsonObject:
+        """Read `key`, and report its siblings' dots and its vector clock, with node names."""
+        full_key = self._requests.key(key)
+        request = ClientRequest(method="GET", path=admin_path("clocks", full_key))
+        answer = await self._requests.ask(full_key, request, options, ReadOptions)
+        if answer.status == 404 and b"bucket type" not in answer.body:
+            raise Unsupported("clocks cannot be shown", definite=True)
+        return json_object(answer)
+
+    async def _get_report(self, report: str, key: Name) -> JsonObject:
+        path = admin_path(report, self._requests.key(key))
+        return json_object(
+            await self._client_parts.exchange(ClientRequest(method="GET", path=path))
+        )
+
+    async def _keeps_siblings(self, timeout_s: float | None) -> bool:
+        """Whether the bucket keeps siblings; False if the user may not read its properties."""
+        try:
+            return why_no_siblings(await self.properties(timeout_s=timeout_s)) is None
+        except Denied:
+            return False
+
+    async def _is_consistent(self) -> bool:
+        """Whether the bucket is consistent; False if its properties cannot be read in time."""
+        try:
+            return (await self.properties(timeout_s=_CHECK_S)).get("consistent") is True
+        except DynamoError:
+            return False
+
+    async def _check_resolver(self, timeout_s: float | None) -> None:
+        """Warn, once for a client and bucket, if a resolver will never see siblings."""
+        bucket, checked = self._requests.bucket, self._client_parts.checked
+        if bucket in checked or len(checked) >= _CHECKED_MAX:
+            return
+        checked.add(bucket)
+        try:
+            properties = await self.properties(timeout_s=min(timeout_s or _CHECK_S, _CHECK_S))
+        except DynamoError:
+            checked.discard(bucket)  # check again at the next write; this write goes ahead
+        else:
+            warn_of_idle_resolver(bucket.bucket.decode(errors="replace"), properties)
+
+    def _warn_of_dropped_expiry(self) -> None:
+        bucket, warned = self._requests.bucket, self._client_parts.warned
+        if bucket not in warned and len(warned) < _CHECKED_MAX:
+            warned.add(bucket)
+            warn_of_dropped_expiry(bucket.bucket.decode(errors="replace"))

@@ -1,0 +1,82 @@
+"""Warns of likely mistakes that the server accepts silently, as Riak does."""
+
+import inspect
+import warnings
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from dynamo.core.buckets.property_rules import known_names
+from dynamo.core.support.typos import suspected_name
+
+UNDELETED: Final = "an older value may outlive the delete"
+"""What it means if a delete has reached no primary."""
+
+UNREPLACED: Final = "the write is stored, but is concurrent with any older value"
+"""The same for a put."""
+
+
+class UsageWarning(UserWarning):
+    """The request is valid, but probably does not do what its author meant."""
+
+
+class StandInWarning(UserWarning):
+    """Warns that only stand-ins answered a call whose result has no `reached_primary` field."""
+
+
+def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
+    """The unknown property names, each with the known name that was probably meant, or None."""
+    known = known_names() | {"name"}  # reads include "name", and a user may write it back
+    return {name: suspected_name(str(name), known) for name in names if name not in known}
+
+
+def warn_of_misspelt(names: Iterable[str]) -> None:
+    """Warn of each property whose name is a near miss of a known one."""
+    for name, suspected in unknown_properties(names).items():
+        if suspected is not None:
+            warn(
+                f"the property {name!r} is stored, but has no effect. Did you mean {suspected}?"
+                " If not, pass allow_unknown=True"
+            )
+
+
+def why_no_siblings(properties: Mapping[str, object]) -> str | None:
+    """The property that makes a bucket drop concurrent values, as "name=value"; None if none."""
+    for name in ("last_write_wins", "write_once"):
+        if properties.get(name):
+            return f"{name}=true"
+    return None if properties.get("allow_mult") else "allow_mult=false"
+
+
+def warn_of_idle_resolver(bucket: str, properties: Mapping[str, object]) -> None:
+    """Warn if a bucket with these properties loses what its resolver was to merge."""
+    if not properties.get("consistent") and (reason := why_no_siblings(properties)):
+        warn(
+            f"the resolver of the bucket {bucket!r} is never called: the bucket has"
+            f" {reason}, so of concurrent updates one"
+            " is kept and the others are lost. Use a bucket with allow_mult=true and without"
+            " last_write_wins, as those of a new bucket type are"
+        )
+
+
+def warn_of_dropped_expiry(bucket: str) -> None:
+    """Warn that an update has replaced a value that expires by one that does not."""
+    warn(
+        f"update() has removed the expiry of a value in the bucket {bucket!r}, so it never expires."
+        " Pass keep_ttl=True to keep the expiry, ttl_s to set a new one, or ttl_s=0 to remove it"
+    )
+
+
+def warn_of_stand_ins(consequence: str) -> None:
+    """Warn that no primary answered. `consequence` says what that means for the result."""
+    warn(
+        f"{consequence}: no primary was reached, and stand-ins hold only recent writes",
+        StandInWarning,
+    )
+
+
+def warn(text: str, category: type[Warning] = UsageWarning) -> None:
+    """Issue a warning, attributed to the line of the application that called the client."""
+    frame, level = inspect.currentframe(), 1
+    while frame is not None and frame.f_globals.get("__name__", "").startswith("dynamo.client."):
+        frame, level = frame.f_back, level + 1
+    warnings.warn(text, category, stacklevel=level)

@@ -1,0 +1,175 @@
+"""Spools a large collection to a temporary SQLite file, and builds its chunks for an import.
+
+An import builds the tries itself. In sorted order that takes a few microseconds for each member,
+and the key appears at once with its head, as in a restore.
+"""
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from itertools import islice, zip_longest
+from typing import Final
+from weakref import finalize
+
+from dynamo.core.bulk.transfers import Elements, RedisValue, is_sorted_set
+from dynamo.core.chunks.chunk import ChunkId, TrieChunk, children_of, decode_chunk
+from dynamo.core.chunks.edits import edited
+from dynamo.core.chunks.heads import Tries
+from dynamo.core.chunks.trie import Trie
+from dynamo.core.chunks.workspace import Forest
+from dynamo.core.datatypes.content import POSITION_BYTES, ContentNode, Kind, Presence, Score, Text
+from dynamo.core.datatypes.lists import FIRST_POSITION
+from dynamo.core.datatypes.members.chunked import HASH_BYTES, ChunkedMembers, score_in, sortable
+from dynamo.core.datatypes.versions import pack
+from dynamo.core.ids import Dot
+from dynamo.errors import BadRequest, StorageError
+
+_BATCH_BYTES: Final = 2**18
+_BATCH_ITEMS: Final = 4096
+
+_TABLES: Final = """
+    PRAGMA journal_mode = OFF;
+    CREATE TABLE unsorted (key BLOB, value BLOB);
+    CREATE TABLE members (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID;
+    CREATE TABLE chunks (id BLOB PRIMARY KEY, data BLOB);
+"""
+
+# One external sort is much quicker than inserting each member at a random position.
+_SORT: Final = """
+    REPLACE INTO members SELECT key, value FROM unsorted ORDER BY key, rowid;
+    DELETE FROM unsorted;
+"""
+
+
+@contextmanager
+def _as_storage_error() -> Iterator[None]:
+    try:
+        yield
+    except sqlite3.Error as error:
+        raise StorageError(
+            f"a large collection needs a temporary file ({error}); set TMPDIR to a larger disk"
+        ) from error
+
+
+class SpooledCollection:
+    """A collection in a temporary SQLite database, for use by one thread at a time.
+
+    Methods raise `StorageError` if the temporary disk is full.
+
+    Attributes:
+        kind: the data type, taken from the first page.
+        member_bytes_max: the size of its largest member.
+    """
+
+    def __init__(self, first: RedisValue) -> None:
+        self.kind = _kind_of(first)
+        self.member_bytes_max = self._added = 0
+        self._key_of = ChunkedMembers(self.kind, Tries()).key_of
+        with _as_storage_error():
+            self._database = sqlite3.connect("", check_same_thread=False)
+            self._database.executescript(_TABLES)
+        finalize(self, self._database.close)
+        self.add(first)
+
+    @_as_storage_error()
+    def add(self, page: RedisValue) -> None:
+        """Add members, replacing earlier members of the same name. Raises `BadRequest`."""
+        if isinstance(page, bytes) or _kind_of(page) is not self.kind:
+            raise BadRequest("all parts of a key are hashes, or sets, or sorted sets, or lists")
+        if isinstance(page, Elements):
+            numbered = enumerate(page, FIRST_POSITION + self._added)
+            rows = [(position.to_bytes(POSITION_BYTES), text) for position, text in numbered]
+        else:
+            pairs = (page if isinstance(page, dict) else dict.fromkeys(page, b"")).items()
+            rows = [(self._key_of(n), v if isinstance(v, bytes) else sortable(v)) for n, v in pairs]
+        self._added += len(rows)
+        self.member_bytes_max = max([self.member_bytes_max, *(len(k) + len(v) for k, v in rows)])
+        self._database.executemany("INSERT INTO unsorted VALUES (?, ?)", rows)
+
+    @property
+    @_as_storage_error()
+    def count(self) -> int:
+        """The number of members."""
+        self._database.executescript(_SORT)
+        return int(self._database.execute("SELECT count(*) FROM members").fetchone()[0])
+
+    @_as_storage_error()
+    def equals(self, other: "SpooledCollection") -> bool:
+        """Whether `other` has the same kind and members."""
+        pairs = zip_longest(self._members(), other._members())
+        return self.kind is other.kind and all(ours == theirs for ours, theirs in pairs)
+
+    @_as_storage_error()
+    def build(self, dot: Dot, now_ms: int) -> Tries:
+        """Build the collection's tries, as if the single update `dot` had added all members."""
+
+        def node(value: bytes) -> ContentNode:
+            if self.kind is Kind.ZSET:
+                return ContentNode((Score(*dot, score_in(value)),))
+            return ContentNode(
+                (Presence(*dot) if self.kind is Kind.SET else Text(*dot, now_ms, value),)
+            )
+
+        members, index = (
+            self._trie((key, pack(node(value))) for key, value in self._members()),
+            None,
+        )
+        if self.kind is Kind.ZSET:
+            ranked = "SELECT value, substr(key, ?) FROM members ORDER BY 1, 2"
+            rows = self._database.execute(ranked, [HASH_BYTES + 1])
+            index = self._trie((score + name, b"") for score, name in rows)
+        return Tries(members, index, dot)
+
+    def chunks(self, roots: Iterable[ChunkId]) -> Iterator[bytes]:
+        """The encoded chunks of tries that were built, parents first."""
+        waiting = list(roots)
+        with _as_storage_error():
+            while waiting:
+                yield (data := self._encoded(waiting.pop()))
+                waiting += children_of(data)
+
+    def load(self, chunk_id: ChunkId) -> TrieChunk:
+        """A chunk that `build` has made, by its id."""
+        return decode_chunk(self._encoded(chunk_id))
+
+    def _encoded(self, chunk_id: ChunkId) -> bytes:
+        found = self._database.execute("SELECT data FROM chunks WHERE id = ?", [chunk_id])
+        return bytes(found.fetchone()[0])
+
+    def _members(self) -> Iterator[tuple[bytes, bytes]]:
+        self._database.executescript(_SORT)
+        return self._database.execute("SELECT key, value FROM members ORDER BY key")
+
+    def _trie(self, items: Iterator[tuple[bytes, bytes]]) -> Trie:
+        trie = None
+        while batch := _next_batch(items):
+            trie = edited(forest := Forest(self), trie, batch)
+            made = [(chunk_id, data) for chunk_id, (data, _) in forest.made.items()]
+            self._database.executemany("REPLACE INTO chunks VALUES (?, ?)", made)
+        return trie
+
+
+def spooled(pages: Iterable[RedisValue]) -> SpooledCollection | None:
+    """Spool the members of these pages into one collection; None if all pages are empty."""
+    rest = filter(None, pages)
+    if (first := next(rest, None)) is None:
+        return None
+    collection = SpooledCollection(first)
+    for page in rest:
+        collection.add(page)
+    return collection
+
+
+def _next_batch(items: Iterator[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
+    batch, size_bytes = {}, 0
+    for key, value in islice(items, _BATCH_ITEMS):
+        batch[key] = value
+        if (size_bytes := size_bytes + len(key) + len(value)) >= _BATCH_BYTES:
+            break
+    return batch
+
+
+def _kind_of(page: RedisValue) -> Kind:
+    if isinstance(page, dict):
+        return Kind.ZSET if is_sorted_set(page) else Kind.HASH
+    return Kind.LIST if isinstance(page, Elements) else Kind.SET

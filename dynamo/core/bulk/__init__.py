@@ -1,0 +1,1 @@
+"""The bodies of requests for many keys, as nodes and clients write and read them."""

@@ -1,0 +1,277 @@
+"""The chunks of one key as a request sees them: the stored ones, and the request's new ones.
+
+Most requests read a few chunks. One that has to visit many members, as a join after a long split
+does, raises `Unfinished` before it has had any effect. Its caller runs the rest in slices, and
+repeats the request with the same `progress`, which has the result.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, Protocol, TypeVar, cast
+
+from dynamo.core.chunks.budget import TOO_MUCH_WORK, LoadBudget
+from dynamo.core.chunks.chunk import (
+    ChunkId,
+    InnerChunk,
+    Ref,
+    TrieChunk,
+    decode_chunk,
+    encode_chunk,
+    id_of,
+)
+from dynamo.core.chunks.heads import Tries
+from dynamo.core.ids import Actor
+from dynamo.errors import BadRequest, ChunksMissing, NotReady
+
+LEAF_BYTES: Final = 2048
+"""The size limit of a leaf with several items.
+
+A collection above twice this size is stored in chunks.
+"""
+
+SLICE_STEPS: Final = 4000
+"""The steps of work (`core/support/work_units.py`) in one slice, after which long work pauses."""
+
+_T = TypeVar("_T")
+_UNUSED_PROGRESS_MAX: Final = 4
+_LOAD_STEPS: Final = 10
+_MAKE_STEPS: Final = 30
+_BYTES_PER_STEP: Final = 256
+_LOADED_BYTES_PER_STEP: Final = 384
+
+
+class ChunkSource(Protocol):
+    """The stored chunks of one key."""
+
+    def load(self, chunk_id: ChunkId, /) -> TrieChunk:
+        """A chunk, which the caller must not change. Raises `ChunksMissing`."""
+
+
+class ChunksInMemory(dict[ChunkId, bytes]):
+    """A `ChunkSource` of encoded chunks by their ids."""
+
+    def load(self, chunk_id: ChunkId) -> TrieChunk:
+        """See `ChunkSource`."""
+        if chunk_id not in self:
+            raise ChunksMissing(ids=(chunk_id,))
+        return decode_chunk(self[chunk_id])
+
+
+class Unfinished(NotReady):
+    """Raised if a request needs more than one slice of work. The request has had no effect.
+
+    Attributes:
+        forest: holds the saved progress, for the retry.
+        slices: each `next` does a slice, and may raise `ChunksMissing` or `CodecError`.
+    """
+
+    REASON: Final = "this large collection is busy with a merge or a long command; try again"
+
+    def __init__(self, forest: "Forest", slices: Iterator[None]) -> None:
+        super().__init__(self.REASON)
+        self.forest = forest
+        self.slices = slices
+
+
+@dataclass(slots=True)
+class RewriteProgress:
+    """The progress of a `Rewrite`, kept between the attempts of a request.
+
+    Attributes:
+        inputs: the source collections.
+        result: the result so far.
+        earlier: the previous attempt's inputs, if this attempt continues from its result.
+        pauses: how many attempts have raised `Unfinished`.
+        notes: what the work has found besides its result.
+    """
+
+    inputs: Sequence[Tries]
+    result: Tries
+    earlier: Sequence[Tries] = ()
+    pauses: int = 0
+    is_done: bool = False
+    notes: object = None
+
+
+class Forest:
+    """Loads and creates the chunks (trie nodes) of one key's large collection.
+
+    Attributes:
+        source: loads the stored chunks.
+        leaf_bytes: the leaf size (`LEAF_BYTES`). Tries with different leaf sizes are compatible.
+        refusal: why the key may not become a large collection; "" if it may.
+        made: the newly created chunks, including any that a later change has replaced. A caller may
+            remove the chunks that `source` can load.
+        steps: the units of work done since the last yield to the event loop.
+        budget: limits `load` while an update applies its operations.
+        progress: the saved state of long computations, from which the request's retry resumes.
+        searched: for each text searched for, whether each visited subtree contains it; for a leaf
+            whose only element is that text, the element's name instead.
+        has_paused: whether a computation has paused, by raising `Unfinished`.
+        has_resumed: whether this attempt has reused earlier progress.
+        is_editing: a trie edit is under way, and needs chunks in `made` that are not yet reachable
+            from a root.
+        pauses_commands: whether an update's own operations may pause. Their progress is useful only
+            to a retry with the same dot.
+        minted: the actor and count of the update's dot, and the event loop time until which a retry
+            may reuse that dot.
+    """
+
+    budget: LoadBudget | None = None
+    is_editing = False
+    pauses_commands = True
+    minted: tuple[Actor, int, float] | None = None
+
+    def __init__(
+        self, source: ChunkSource, leaf_bytes: int | None = None, refusal: str = ""
+    ) -> None:
+        self.source = source
+        self.leaf_bytes = leaf_bytes or LEAF_BYTES
+        self.refusal = refusal
+        self.made: dict[ChunkId, tuple[bytes, TrieChunk]] = {}
+        self.steps = self._pausable_steps = 0
+        self.progress: dict[Hashable, RewriteProgress] = {}
+        self.searched: dict[bytes, dict[ChunkId, bool | bytes]] = {}
+        self.has_paused = self.has_resumed = False
+        self._calls: Counter[Hashable] | None = None
+
+    def load(self, ref: Ref) -> TrieChunk:
+        """Load a chunk. The caller must not change it.
+
+        Raises `ChunksMissing` or `CodecError`, and `BadRequest` if the `budget` is spent.
+        """
+        made = self.made.get(ref.id)
+        self.steps += 1 if made else _LOAD_STEPS
+        # Only a leaf with a single item can be large. For the other leaves, the limit on steps
+        # bounds the bytes too.
+        if ref.count == 1:
+            self._charge(ref.id, ref.size_bytes)
+        if self.budget is not None and self.steps > self.budget.steps_max:
+            raise BadRequest(TOO_MUCH_WORK)
+        chunk = made[1] if made else self.source.load(ref.id)
+        # An inner chunk's key prefix (`path`) can be very long. It counts against the budget only
+        # after loading, since `ref` does not state its length.
+        if type(chunk) is InnerChunk and len(chunk.path) > LEAF_BYTES:
+            self._charge(ref.id, len(chunk.path) // 2)
+        return chunk
+
+    def _charge(self, chunk_id: ChunkId, size_bytes: int) -> None:
+        self.steps += size_bytes // _LOADED_BYTES_PER_STEP
+        if self.budget is not None:
+            self.budget.charge(chunk_id, size_bytes)
+
+    def make(self, chunk: TrieChunk, count: int, size_bytes: int) -> Ref:
+        """Add a chunk. `count` and `size_bytes` are the totals of the items below it."""
+        chunk_id = id_of(data := encode_chunk(chunk))
+        self.made[chunk_id] = data, chunk
+        self.steps += _MAKE_STEPS + len(data) // _BYTES_PER_STEP
+        return Ref(chunk_id, count, size_bytes)
+
+    def made_under(self, roots: Iterable[ChunkId]) -> dict[ChunkId, bytes]:
+        """The newly made chunks that are reachable from `roots`, encoded, parents first."""
+        found: dict[ChunkId, bytes] = {}
+        waiting = list(roots)
+        while waiting:
+            if (chunk_id := waiting.pop()) in self.made and chunk_id not in found:
+                found[chunk_id], chunk = self.made[chunk_id]
+                if isinstance(chunk, InnerChunk):
+                    waiting += [one.id for one in chunk.slots.values() if one.id in self.made]
+        return found
+
+    def take_made(self, roots: Iterable[ChunkId]) -> Iterator[bytes]:
+        """Yield the newly made chunks that are reachable from `roots`, encoded, parents first.
+
+        This empties `made`, unless an edit is under way.
+        """
+        made, waiting = self.made.copy() if self.is_editing else self.made, list(roots)
+        while waiting:
+            if found := made.pop(waiting.pop(), None):
+                yield found[0]
+                if isinstance(found[1], InnerChunk):
+                    waiting += [one.id for one in found[1].slots.values() if one.id in made]
+        made.clear()
+
+    def begin_attempt(self) -> None:
+        """Reset the per-attempt counters before a request is retried. Saved progress is kept."""
+        self._calls, self._pausable_steps = None, 0
+
+    def progress_key(self, work: Hashable) -> Hashable:
+        """A key into `progress`. The nth call for this work gets the same key in every attempt."""
+        self._calls = self._calls or Counter()
+        self._calls[work] += 1
+        self.has_resumed |= (work, self._calls[work]) in self.progress
+        return work, self._calls[work]
+
+    def roots_in_progress(self) -> list[ChunkId]:
+        """The trie roots that saved progress refers to, whose chunks a retry still needs."""
+        used = [(*one.inputs, *one.earlier, one.result) for one in self.progress.values()]
+        return sorted({ref.id for some in used for tries in some for ref in tries.refs})
+
+    @property
+    def is_slice_over(self) -> bool:
+        """Whether the current slice has used up its steps, so that the work should pause."""
+        return self.steps > SLICE_STEPS
+
+    def run(
+        self, work: Iterator[None], progress: RewriteProgress, *, may_pause: bool = True
+    ) -> None:
+        """Run `work` to its end, or raise `Unfinished` once it exceeds the steps of one time slice.
+
+        `work` yields wherever it can pause, and holds only a few chunks at a time. So the budget's
+        limit on bytes does not apply. Its limit on steps is checked once, before `work` begins.
+        """
+        if (budget := self.budget) is not None and self.steps > budget.steps_max:
+            raise BadRequest(TOO_MUCH_WORK)
+        self.budget = None
+        # The slice doubles every second pause, so the work ends even if its inputs keep changing.
+        start = self.steps - self._pausable_steps
+        steps_max = start + (SLICE_STEPS << progress.pauses // 2) if may_pause else math.inf
+        for _ in work:
+            if self.steps > steps_max:
+                progress.pauses += 1
+                self.has_paused = True
+                self._drop_unused_progress()
+                raise Unfinished(self, self._slices(work))
+        self._pausable_steps, self.budget = self.steps - start, budget
+
+    def collected(self, name: Hashable, inputs: Sequence[Tries], items: Iterator[_T]) -> list[_T]:
+        """Collect `items` into a list, as work that can pause by raising `Unfinished`.
+
+        A retry with the same `name` and `inputs` reuses the list, so the items must depend on
+        nothing else.
+        """
+        earlier = self.progress.get(key := self.progress_key(name))
+        if earlier is not None and earlier.is_done and earlier.inputs == inputs:
+            return cast(list[_T], earlier.notes)
+        found: list[_T] = []
+        progress = RewriteProgress(
+            inputs, Tries(), (), earlier.pauses if earlier else 0, notes=found
+        )
+
+        def work() -> Iterator[None]:
+            yield from map(found.append, items)
+            progress.is_done = True
+
+        self.progress[key] = progress
+        self.run(work(), progress, may_pause=self.pauses_commands)
+        return found
+
+    def _drop_unused_progress(self) -> None:
+        """Drop saved progress that this attempt did not use.
+
+        The last few entries of paused work are kept, since a retry may need them.
+        """
+        calls = (self._calls or Counter()).items()
+        used = {(work, at + 1) for work, count in calls for at in range(count)}
+        awaited = [key for key, one in self.progress.items() if one.pauses and key not in used]
+        kept = {*used, *awaited[-_UNUSED_PROGRESS_MAX:]}
+        self.progress = {key: one for key, one in self.progress.items() if key in kept}
+        self.searched = dict([*self.searched.items()][-len(kept) :])
+
+    def _slices(self, work: Iterator[None]) -> Iterator[None]:
+        for _ in work:
+            if self.is_slice_over:
+                yield
+                self.steps = 0

@@ -1,0 +1,203 @@
+"""The objects of a consistent bucket: what each ordered operation does to the state of a key.
+
+A stored value has a stamp (`versioning/stamps.py`) and a *version*: the dot of the write that made
+its content. A new coordinator writes the same content again, under a new dot and stamp but with the
+old version. Clients see only the version, as their ETag and context:
+
+                         dot    stamp     version   a client sees
+    PUT x through a      a:1    term 1    a:1       x, with the context {a: 1}
+    GET through b        b:7    term 2    a:1       the same
+    PUT y through b      b:8    term 2    b:8       y, with the context {b: 8}
+
+No dot of a key is made twice, so a version never returns. A key that is deleted or has expired has
+no version, and looks like one that was never written. So the collection of its tombstone changes no
+answer. Rule numbers refer to `node/extensions/paxos/__init__.py`.
+"""
+
+from typing import Final, NamedTuple
+
+from dynamo.core.datatypes.join import holds_datatype
+from dynamo.core.datatypes.operations import (
+    ObjectOperation,
+    ObjectResult,
+    ReplaceObject,
+    RestoreObject,
+    Result,
+    TouchObject,
+)
+from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.updates import LATE_MS, UpdateOutcome
+from dynamo.core.dumps.restoring import restored
+from dynamo.core.encoding.codec import (
+    decode_siblings,
+    encode_siblings,
+    encode_value,
+    is_tombstone,
+    times_of,
+    version_of,
+    with_order,
+    with_times,
+)
+from dynamo.core.expiry.expiry_times import values_of
+from dynamo.core.ids import Actor, Dot
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.values import Value
+from dynamo.core.versioning.conditions import ResourceState, find_mismatch, vtag
+from dynamo.core.versioning.siblings import Context, Encoded, Siblings, join_contexts
+from dynamo.errors import BadRequest
+
+_REMEDY_FOR_STORED: Final = "take `consistent` out of the settings of its bucket type"
+_REMEDY_FOR_DUMPED: Final = "restore the dump into a bucket type that is not consistent"
+
+
+class _Object(NamedTuple):
+    """An encoded value or tombstone, with its version and times."""
+
+    value: Encoded
+    version: Dot
+    modified_at_ms: int
+    expires_at_ms: int | None
+
+    def is_alive(self, now_ms: int) -> bool:
+        has_expired = self.expires_at_ms is not None and self.expires_at_ms <= now_ms
+        return not (has_expired or is_tombstone(self.value))
+
+    def as_state(self) -> bytes:
+        """The encoded state that clients are shown: the value alone, with its version as dot."""
+        actor, counter = self.version
+        return encode_siblings(Siblings({actor: (counter, (self.value,))}))
+
+
+def state_after_operation(
+    state: Siblings, actor: Actor, minted_count: int, operation: ObjectOperation, moment: Moment
+) -> UpdateOutcome:
+    """Apply an operation at the key's coordinator. Arguments as for `state_after_update`.
+
+    Raises:
+        BadRequest: the key, or the dumped key, is not one plain object.
+        CodecError: a value is malformed.
+    """
+    key = _KeyInOrder(state, actor, minted_count, moment)
+    if type(operation) is ReplaceObject:
+        return key.replace(operation)
+    if type(operation) is TouchObject:
+        return key.touch(operation.expires_at_ms)
+    if type(operation) is RestoreObject:
+        return key.restore(operation)
+    live = key.live
+    return key.keep(ObjectResult(live is not None, state=live.as_state() if live else b"").packed())
+
+
+class _KeyInOrder:
+    """A key at the position of one ordered update.
+
+    Attributes:
+        live: its object; None if it is absent, deleted or expired.
+    """
+
+    def __init__(self, state: Siblings, actor: Actor, minted_count: int, moment: Moment) -> None:
+        assert moment.stamping is not None, "every update of a consistent bucket is ordered"
+        self._state = state
+        self._actor = actor
+        self._minted_count = minted_count
+        self._position = moment.stamping
+        self._now_ms = moment.now_ms
+        self._found = found = _object_in(state, moment.now_ms)
+        self.live = found if found and found.is_alive(moment.now_ms) else None
+
+    def replace(self, operation: ReplaceObject) -> UpdateOutcome:
+        """Write a value or a tombstone, if its condition holds."""
+        live = self.live
+        mismatch = find_mismatch(operation.condition, self._as_resource())
+        result = ObjectResult(live is not None, mismatch)
+        if mismatch is not None or (live is None and is_tombstone(operation.value)):
+            return self.keep(result.packed())
+        after = self._write(operation.value)
+        if operation.returns_state and (written := _object_in(after, self._now_ms)):
+            result.state = written.as_state()
+        return UpdateOutcome(after, [result.packed()], is_changed=True, is_stamped=True)
+
+    def touch(self, expires_at_ms: int | None) -> UpdateOutcome:
+        """Change the expiry, and keep the version."""
+        if (live := self.live) is None:
+            return self.keep(ObjectResult(False).packed())
+        after = self._write(
+            with_times(live.value, live.modified_at_ms, expires_at_ms), live.version
+        )
+        due_ms = None if live.expires_at_ms is None else live.expires_at_ms + LATE_MS
+        results = [ObjectResult(True).packed()]
+        return UpdateOutcome(after, results, due_ms=due_ms, is_changed=True, is_stamped=True)
+
+    def restore(self, given: RestoreObject) -> UpdateOutcome:
+        """Write the value of a dump as a new version, if `restored` decides so."""
+        dumped, now_ms = decode_siblings(given.state), self._now_ms
+        found = _object_in(dumped, now_ms, _REMEDY_FOR_DUMPED)
+        outcome, _ = restored(
+            dumped,
+            self._state,
+            Conflicts.LATEST,
+            now_ms,
+            is_own=given.is_own,
+            undelete=given.undelete,
+            replace=given.replace,
+        )
+        if outcome != "restored" or found is None:
+            return self.keep(Result(reason=outcome))
+        # The clock covers the dump's, so that a second restore knows that the key had this value.
+        after = self._write(found.value, covered=dumped.version_vector())
+        return UpdateOutcome(after, [Result(reason=outcome)], is_changed=True, is_stamped=True)
+
+    def keep(self, result: Result) -> UpdateOutcome:
+        """Change nothing, but make sure that what the result rests on is final (rule 6)."""
+        found = self._found
+        if found is None:
+            return UpdateOutcome(self._state, [result])
+        value = found.value
+        if self.live is None and not is_tombstone(value):  # a slower clock must not revive it
+            value = encode_value(Value(body=b"", modified_at_ms=self._now_ms, deleted=True))
+        elif self._position.can_keep_base(deletes=False):
+            return UpdateOutcome(self._state, [result])
+        return UpdateOutcome(self._write(value, found.version), [result], is_stamped=True)
+
+    def _as_resource(self) -> ResourceState:
+        # Reports of a key, on which the console writes, have its whole clock as their context.
+        found, clock = self._found, self._state.context()
+        if found is None or self.live is None:
+            is_deleted = found is not None and is_tombstone(found.value)
+            return ResourceState(False, "", 0, [clock] if is_deleted else [])
+        contexts = {found.version.actor: found.version.counter}, clock
+        return ResourceState(True, vtag(found.version), found.modified_at_ms, contexts)
+
+    def _write(
+        self, value: Encoded, version: Dot | None = None, covered: Context | None = None
+    ) -> Siblings:
+        """The state in which `value` has replaced all others. Its version is new unless given."""
+        actor, replaced = self._actor, join_contexts(self._state.version_vector(), covered or {})
+        dot = Dot(actor, max(replaced.get(actor, 0), self._minted_count) + 1)
+        stamped = with_order(value, self._position.stamp, version or dot)
+        return self._state.write(actor, stamped, replaced, self._minted_count)
+
+
+def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -> _Object | None:
+    """The value or tombstone with the highest stamp; None if the state has none.
+
+    Raises:
+        BadRequest: the state holds a data type, or siblings that writing one object would destroy.
+    """
+    siblings = state.dots()
+    if len(siblings) == 1 and (version := version_of(value := siblings[0][1])):
+        return _Object(value, version, *times_of(value))
+    if holds_datatype(state):
+        raise BadRequest("a consistent bucket holds only plain objects, and this is a data type")
+    for dot, shown in visible_values(state, Conflicts.LATEST):
+        others = [one for at, one in values_of(state) if at != dot and one.is_alive(now_ms)]
+        # A value without a recorded policy may have been written as a sibling too.
+        if others and any(one.policy is not Conflicts.LATEST for one in (shown, *others)):
+            raise BadRequest(
+                f"this key has siblings, and a consistent bucket would keep only one: {remedy},"
+                " and replace them there by a write with their context"
+            )
+        value, times = dict(siblings)[dot], (shown.modified_at_ms, shown.expires_at_ms)
+        return _Object(with_times(value, *times), version_of(value) or dot, *times)
+    return None

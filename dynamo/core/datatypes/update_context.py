@@ -1,0 +1,48 @@
+"""When and under which rules an update is applied, as its coordinator knows it."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from dynamo.core.chunks.workspace import Forest
+from dynamo.core.ids import Actor
+from dynamo.core.versioning.stamps import OrderPosition
+
+
+class Moment(NamedTuple):
+    """The inputs of an update other than the key's state. All times are cluster time.
+
+    Attributes:
+        now_ms: the current time, from which TTLs count. It is constant during the update.
+        read_at_ms: when the read before the update began. A key that has expired since then counts
+            as alive, because that read may have missed a TTL extension.
+        settled_ms: an expiry up to this time is final: no update can extend that TTL any more
+            (`updates.py`).
+        encoding: the format of the value to write, numbered by the feature level that introduced it
+            (`versions.py`). It is the cluster's feature level, capped at 3 if each update reads all
+            acknowledged updates, since the extra merge metadata of level 4 is then not needed.
+        deletes_win: a delete also cancels concurrent updates of its key (`merging/deletes.py`).
+        is_remote: whether an actor is in another region. Conditional writes (such as SET NX)
+            compete only within one region.
+        is_space_short: disk space is short, so a delete stores no record of the counter increments
+            that it removes (`merging/resets.py`).
+        is_ordered: the update is linearizable for its key, so no concurrent one is merged with it.
+        forest: the chunks of the key's large collection; None if the key cannot have chunks.
+        stamping: the position of a linearizable update among its key's writes
+            (`core/versioning/stamps.py`).
+        generation: the generation of the key's bucket, which each FLUSHDB changes
+            (`core/objects/generations.py`).
+        compresses: the feature level and the bucket's properties allow a compressed value.
+    """
+
+    now_ms: int
+    read_at_ms: int
+    settled_ms: int
+    encoding: int
+    deletes_win: bool = False
+    is_remote: Callable[[Actor], bool] = lambda _actor: False
+    is_space_short: bool = False
+    is_ordered: bool = False
+    stamping: OrderPosition | None = None
+    forest: Forest | None = None
+    generation: int = 0
+    compresses: bool = False

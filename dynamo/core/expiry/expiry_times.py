@@ -1,0 +1,144 @@
+"""When the values of a key expire.
+
+An expired value counts as a tombstone, and nothing is written when it expires. Its dot stays, so
+what it replaced stays replaced. Stored bytes never depend on the time, so hash trees, hints and
+read repair know nothing of expiry. Only reads, lists and the collector compare instants with the
+time.
+
+A value carries the instant that it was written with. A touch (`objects/touches.py`) is a further
+sibling that gives other instants to some dots:
+
+    touch    a tombstone of the type `TOUCH_TYPE`; its body has for each dot:
+             actor (8 bytes) | counter (u64) | instant (u64, `NEVER_MS` for none)
+"""
+
+import struct
+from collections.abc import Callable, Container, Mapping
+from dataclasses import replace
+from itertools import compress
+from typing import Final
+
+from dynamo.core.encoding.codec import decode_value, is_of_level_2, stamp_of
+from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Context, Encoded, Siblings
+from dynamo.core.versioning.stamps import winning_stamps
+from dynamo.errors import CodecError
+
+NEVER_MS: Final = 2**53
+
+_INSTANT = struct.Struct(f">{ACTOR_BYTES}sQQ")
+
+
+def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
+    """The values and tombstones of a state, with the expiries that its touches set.
+
+    Among concurrent touches, the latest expiry wins. Values that a higher stamp outranks are left
+    out. A value that a newer one has beaten ends with it (`objects/conflicts.py`).
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    values: list[tuple[Dot, Value]] = []
+    touched: dict[Dot, int] = {}
+    for dot, encoded in _not_outranked(state.dots()):
+        value = decode_value(encoded)
+        if not value.is_touch:
+            values.append((dot, value))
+            continue
+        for target, at_ms in decode_instants(value.body).items():
+            touched[target] = max(at_ms, touched.get(target, 0))
+    if touched:
+        values = [
+            (dot, _with_expiry(value, touched[dot]) if dot in touched else value)
+            for dot, value in values
+        ]
+    return _ended_with_winners(values) if len(values) > 1 else values
+
+
+def end_ms(value: Value) -> int:
+    """The instant from which a value is dead: -1 for a tombstone, `NEVER_MS` without an expiry."""
+    return -1 if value.deleted else NEVER_MS if value.expires_at_ms is None else value.expires_at_ms
+
+
+def time_and_dot(entry: tuple[Dot, Value]) -> tuple[int, Dot]:
+    """The sort key by which the newest of concurrent values is the highest."""
+    dot, value = entry
+    return value.modified_at_ms, dot
+
+
+def _ended_with_winners(values: list[tuple[Dot, Value]]) -> list[tuple[Dot, Value]]:
+    """Drop the values that a tombstone has beaten, and let none outlive one that has beaten it."""
+    if not any(value.policy is Conflicts.LATEST for _, value in values):
+        return values
+    left, until_ms = dict(values), NEVER_MS
+    for dot, value in sorted(values, key=time_and_dot, reverse=True):
+        if value.is_kept_as_sibling:
+            continue
+        if end_ms(value) > until_ms:
+            if until_ms < 0:
+                del left[dot]
+            else:
+                left[dot] = _with_expiry(value, until_ms)
+        elif value.policy is Conflicts.LATEST:
+            until_ms = end_ms(value)
+    return [*left.items()]
+
+
+def _not_outranked(siblings: list[tuple[Dot, Encoded]]) -> list[tuple[Dot, Encoded]]:
+    if len(siblings) < 2:
+        return siblings
+    stamps = [stamp_of(value) for _, value in siblings]
+    return [*compress(siblings, map(winning_stamps(stamps).__contains__, stamps))]
+
+
+def _with_expiry(value: Value, at_ms: int) -> Value:
+    return replace(value, expires_at_ms=None if at_ms >= NEVER_MS else at_ms)
+
+
+def expired_dots(state: Siblings, cluster_ms: Callable[[], int]) -> Context:
+    """A context that covers as many expired values as it can without covering any other sibling.
+
+    Values of a data type are left out: they still record which entries were removed.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    if not any(is_of_level_2(value) for _, live in state.entries.values() for value in live):
+        return {}
+    now_ms = cluster_ms()
+    expired = {
+        dot
+        for dot, value in values_of(state)
+        if value.has_expired(now_ms) and not value.datatype_state
+    }
+    return context_within(state, expired)
+
+
+def context_within(state: Siblings, dots: Container[Dot]) -> Context:
+    """A context that covers as many of these dots as it can without covering another sibling."""
+    covered: dict[Actor, int] = {}
+    for actor, (counter, live) in state.entries.items():
+        oldest = counter - len(live) + 1
+        while Dot(actor, oldest) in dots:
+            covered[actor] = oldest
+            oldest += 1
+    return covered
+
+
+def encode_instants(instants: Mapping[Dot, int]) -> bytes:
+    """Encode the new expiry time of each dot as the body of a touch (a TTL change)."""
+    return b"".join(_INSTANT.pack(*dot, at_ms) for dot, at_ms in sorted(instants.items()))
+
+
+def decode_instants(body: bytes) -> dict[Dot, int]:
+    """The inverse of `encode_instants`.
+
+    Raises:
+        CodecError: not the body of a touch.
+    """
+    try:
+        return {Dot(actor, counter): at_ms for actor, counter, at_ms in _INSTANT.iter_unpack(body)}
+    except struct.error as error:
+        raise CodecError(f"a touch of {len(body)} bytes") from error

@@ -1,0 +1,1 @@
+"""What clients see of a key's versions, after conflicts, deletes, touches and flushes."""

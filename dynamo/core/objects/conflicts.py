@@ -1,0 +1,198 @@
+"""Conflict policies: what a write replaces, and what a read returns.
+
+    bucket property    a write replaces                               a read returns
+    allow_mult         what the client's context covers               all siblings
+    neither            that, and all that its coordinator holds       the newest by wall clock
+    last_write_wins    the same, and gets a later time than those     the newest
+
+Dynamo (4.4) leaves conflicts to the client or to "last write wins" by time, and so does Riak.
+
+Clients of buckets without siblings seldom send contexts. If their writes replaced only what a
+context covers, a thousand writes would leave a thousand values, of which one is returned. So a
+write there replaces all that its coordinator holds. Values written through different coordinators
+at the same time are all kept until the next write, and readers get the newest. Wall clocks decide
+only between such concurrent writes.
+
+`last_write_wins` promises more, however wrong the clocks are: if one write reached a replica after
+another, it has the higher time. This is a hybrid logical clock (Kulkarni et al., "Logical Physical
+Clocks", 2014) without its counter: times are whole milliseconds, and each write uses up at most
+one.
+
+Under every policy a write replaces what its context covers, even if the replica has not received
+those values yet.
+
+Properties can change, and nodes hear of that at different times. So whether a key is deleted must
+follow from its state alone. For that, each value and tombstone records the policy of its write:
+
+* One that was written without siblings *beats* the older concurrent values, which then end no later
+  than it does (`expiry/expiry_times.py`). So the key is dead under every policy, and is collected
+  as a whole.
+* One that was written with siblings neither beats nor is beaten. If its bucket shows one value
+  later, that is the one which lives longest, and the newest of those.
+
+For example, v is written on one side of a split, and the key is deleted later on the other side.
+If neither side had `allow_mult`, the key is deleted. If either had, it shows v. No later change of
+the properties alters that. Nothing is written for it, so states merge as they always do.
+
+A value without a recorded policy can be beaten. It hides others only while its bucket shows one
+value, so the daily scan drops those (`hidden_by_the_dead`).
+"""
+
+import enum
+
+from dynamo.core.datatypes.join import holds_datatype
+from dynamo.core.encoding.codec import (
+    clock_of,
+    decode_clock,
+    decode_siblings,
+    decode_value,
+    has_one_sibling,
+    with_times,
+)
+from dynamo.core.expiry.expiry_times import context_within, end_ms, time_and_dot, values_of
+from dynamo.core.ids import Actor, Dot
+from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
+
+
+def state_after_write(
+    state: Siblings,
+    actor: Actor,
+    minted_count: int,
+    value: bytes,
+    context: Context,
+    conflicts: Conflicts,
+) -> Siblings:
+    """The state after a write through a replica that holds `state`.
+
+    Args:
+        state: what the replica holds.
+        actor: mints the dot.
+        minted_count: see `Siblings.write`.
+        value: the encoded value to write.
+        context: what the client has seen; empty if nothing.
+        conflicts: the bucket's policy.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    value, context = apply_policy(state, value, context, conflicts)
+    return state.write(actor, value, context, minted_count)
+
+
+def apply_policy(
+    held: Siblings, value: bytes, context: Context, conflicts: Conflicts
+) -> tuple[bytes, Context]:
+    """Apply a conflict policy to a write whose coordinator holds the siblings `held`.
+
+    Returns the value to store, and a context that covers the siblings which it replaces.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    if conflicts is Conflicts.SIBLINGS:
+        return value, context
+    if conflicts is Conflicts.LAST_WRITE_WINS:
+        value = _with_later_timestamp(held, value)
+    return value, join_contexts(held.version_vector(), context)
+
+
+def visible_values(state: Siblings, conflicts: Conflicts) -> list[tuple[Dot, Value]]:
+    """The values that a read returns, tombstones included; in the same order on every node.
+
+    Expired values are included too. If they were left out before the newest is chosen, an expiry
+    would uncover the value that was hidden behind it.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    if len(state.entries) == 1:
+        [(actor, (counter, live))] = state.entries.items()
+        if len(live) == 1:
+            return [(Dot(actor, counter), decode_value(live[0]))]
+    values = values_of(state)
+    if len(values) < 2 or conflicts is Conflicts.SIBLINGS:
+        return values
+    rivals = [entry for entry in values if entry[1].is_kept_as_sibling]
+    if others := [entry for entry in values if not entry[1].is_kept_as_sibling]:
+        rivals.append(max(others, key=time_and_dot))
+    return [max(rivals, key=lambda entry: (end_ms(entry[1]), time_and_dot(entry)))]
+
+
+def hidden_by_the_dead(state: Siblings, conflicts: Conflicts, now_ms: int) -> Context:
+    """If a key reads as deleted or expired, a context that covers the plain values which it hides.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    if len(state) < 2:
+        return {}
+    visible = dict(visible_values(state, conflicts))
+    if any(value.is_alive(now_ms) for value in visible.values()):
+        return {}
+    others = [(dot, decode_value(encoded)) for dot, encoded in state.dots() if dot not in visible]
+    hidden = {dot for dot, value in others if not (value.deleted or value.is_kept_as_sibling)}
+    return context_within(state, hidden)
+
+
+def is_live(state: Siblings) -> bool:
+    """Whether any value of a state is not a tombstone.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    return any(not decode_value(encoded).deleted for _, encoded in state.dots())
+
+
+class Liveness(enum.Enum):
+    """Whether a key is live, judged by one replica's siblings."""
+
+    LIVE = "live"
+    """A read returns a value, unless another replica holds only tombstones."""
+
+    DEAD = "dead"
+    """A read returns no value, unless another replica holds one."""
+
+    UNSETTLED = "unsettled"
+    """A read's result depends on which of the siblings other replicas have seen replaced."""
+
+
+def liveness(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
+    """Whether the key of these encoded siblings is live at a cluster time.
+
+    Unsettled if reads return only the newest value and the siblings hold both a live and a dead
+    one: a write with a slow wall clock may have replaced the newest one on another replica.
+    Siblings of a data type are unsettled too, since each may have removed all entries of the
+    others.
+
+    Listing calls this for every key, so values are decoded only if there are several.
+
+    Raises:
+        CodecError: the siblings or a value are malformed.
+    """
+    if is_dead(encoded, now_ms):
+        return Liveness.DEAD
+    if has_one_sibling(encoded):
+        return Liveness.LIVE
+    clock = decode_clock(clock_of(encoded))
+    values = sum(counter - gone for counter, gone in clock.entries.values())
+    if values < 2:
+        return Liveness.LIVE if values else Liveness.DEAD
+    state = decode_siblings(encoded)
+    if conflicts is Conflicts.SIBLINGS:
+        return Liveness.UNSETTLED if holds_datatype(state) else Liveness.LIVE
+    is_mixed = not all(value.is_alive(now_ms) for _, value in values_of(state))
+    return Liveness.UNSETTLED if is_mixed else Liveness.LIVE
+
+
+def _with_later_timestamp(state: Siblings, value: bytes) -> bytes:
+    """`value` with a time later than that of any value in `state`."""
+    if not len(state):
+        return value
+    newest_ms = max(decode_value(encoded).modified_at_ms for _, encoded in state.dots())
+    decoded = decode_value(value)
+    if decoded.modified_at_ms > newest_ms:
+        return value
+    return with_times(value, newest_ms + 1, decoded.expires_at_ms)

@@ -1,0 +1,107 @@
+"""When a stored state becomes dead (deleted or expired), and the tombstone that replaces it."""
+
+from dynamo.core.datatypes.join import incarnations_of, values_of, versions_of
+from dynamo.core.datatypes.merging import deletes
+from dynamo.core.datatypes.versions import Version, ended_by, level_of, to_value
+from dynamo.core.encoding.codec import (
+    UNDECIDED,
+    decode_siblings,
+    encode_value,
+    single_value_death_ms,
+    stamp_of,
+    stamps_in,
+    version_of,
+    with_order,
+    written_death_ms,
+)
+from dynamo.core.expiry.expiry_times import NEVER_MS
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Siblings
+from dynamo.core.versioning.stamps import inherited_stamps
+from dynamo.errors import CodecError
+
+
+def death_ms(encoded: bytes) -> int | None:
+    """The instant from which encoded siblings are dead: each is a tombstone or has expired.
+
+    0 if all are tombstones. None if one never expires or is malformed, or if there is none.
+    """
+    at_ms = written_death_ms(encoded)
+    if at_ms != UNDECIDED:
+        return at_ms
+    try:
+        values = values_of(decode_siblings(encoded))
+        instants = [value.expires_at_ms for value in values if not value.deleted]
+        if any(stamps_in(encoded)):
+            # A tombstone with a higher stamp may hide a value, so do not report "all tombstones"
+            # (0).
+            instants.append(1)
+        may_have_no_say = None in instants and any(level_of(value) >= 3 for value in values)
+        if may_have_no_say or (instants and any(map(ended_by, values))):
+            # A sibling without an expiry may adopt another's, or a delete may have cancelled it.
+            instants = [
+                incarnation.expires_at_ms
+                for incarnation in incarnations_of(versions_of(values), NEVER_MS)
+            ]
+            plain = [one for one in values if not (one.datatype_state or one.deleted)]
+            instants += [1, *(value.expires_at_ms for value in plain)]
+    except CodecError:
+        return None
+    return None if None in instants else max(filter(None, instants), default=0)
+
+
+def is_dead(encoded: bytes, now_ms: int) -> bool:
+    """Whether there are siblings, and each is a tombstone or has expired."""
+    at_ms = death_ms(encoded)
+    return at_ms is not None and at_ms <= max(now_ms, 0)
+
+
+def is_collectable(encoded: bytes, now_ms: int) -> bool:
+    """Whether a key is dead, and its tombstone would no longer cancel a key created now."""
+    if (at_ms := single_value_death_ms(encoded)) is not None:
+        return at_ms <= now_ms or not at_ms
+    return is_dead(encoded, now_ms) and ends_until_ms(encoded) < max(now_ms, 0)
+
+
+def ends_until_ms(encoded: bytes) -> int:
+    """The time up to which a state's deletes cancel unseen writes; -1 if they cancel none."""
+    try:
+        ended = filter(None, map(ended_by, values_of(decode_siblings(encoded))))
+        return max((one.at_ms for one in ended), default=-1)
+    except CodecError:
+        return -1
+
+
+def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
+    """The encoded tombstone that may take the place of all siblings of a state.
+
+    It has the time of the newest sibling, and the policy of the one that beats most. So it hides
+    exactly the concurrent values that the siblings hid. A data type's tombstone has seen all
+    entries of the siblings, present or removed, so a concurrent update revives none. It also keeps
+    their stamps, and their record of the writes that deletes have cancelled
+    (`datatypes/merging/deletes.py`). The tombstone of a consistent object keeps its stamp.
+
+    With `wins`, which needs level 4, it also cancels concurrent versions of a data type, unless
+    they recreated the key later. Without that, an older string that the tombstone has not seen
+    would become visible.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    values = values_of(state)
+    at_ms = max((value.modified_at_ms for value in values), default=0)
+    if versions := versions_of(values):
+        ended = deletes.ending(versions, {}, at_ms) if wins else deletes.ended_in(versions)
+        stamps = {version.stamp for version in versions}
+        has_one = len(stamps) == 1 and len(versions) == len(values)
+        stamp = stamps.pop() if has_one else inherited_stamps(stamps)
+        version = Version(state.version_vector(), level=4 if ended else 2, ended=ended, stamp=stamp)
+        return encode_value(to_value(version, at_ms))
+    policies = {value.policy for value in values}
+    policy = next((one for one in (Conflicts.LATEST, Conflicts.SIBLINGS) if one in policies), None)
+    tombstone = Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True, policy=policy)
+    ordered = [(stamp_of(one), its) for _, one in state.dots() if (its := version_of(one))]
+    return (
+        with_order(encode_value(tombstone), *max(ordered)) if ordered else encode_value(tombstone)
+    )

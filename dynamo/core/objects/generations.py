@@ -1,0 +1,200 @@
+"""The generations of buckets. A flush (FLUSHDB) begins a new one, which has no keys.
+
+    SET k a    stores k in generation 0
+    FLUSHDB    begins the next generation; no key is touched
+    GET k      reads k in the new generation: nil, even where the old k is still on disk
+
+The generation is part of the encoded key (`core/ids.py`). So a key from before a flush and the key
+of the same name after it are two keys. Nothing merges, ranks or compares them, and states, hints,
+repair, session tokens and links need no rule for flushes. Generation 0 takes no bytes.
+
+The argument
+============
+A bucket's current generation is gossiped (a *fact*), and the highest wins. No step reads a clock.
+
+1. A flush is answered when a *flush quorum* has its generation on disk: enough nodes to overlap
+   every read quorum and write quorum, and to be a majority of each key's replicas. A shared bucket
+   needs one in each of its regions (`node/extensions/flush/flusher.py`).
+2. A node that gets a request for another generation than its own delays its reply until it has
+   exchanged facts with the sender (`node/extensions/flush/guard.py`).
+3. By 1 and 2, a request that begins after the flush's answer cannot meet its quorum before its
+   coordinator knows of the flush, however long the coordinator was down.
+4. If a request's generation is flushed before the request ends, it is retried in the current one
+   (`node/requests/flush_retry.py`). So it neither returns nor writes a key of a flushed generation.
+   A linearizable update is not retried once it has its stamp (`core/versioning/stamps.py`), since
+   others may have seen it. It gets no stamp if its coordinator knows of the flush when its read
+   ends, so by 3 a stamped update comes before the flush.
+5. A flush first learns the generation from a flush quorum, and takes the next one. That quorum
+   intersects the quorums of all earlier flushes and writes, so the new generation has no earlier
+   write. Concurrent flushes may take the same generation, and are then one flush.
+6. A generation begins only when a flush quorum has the one before. So a flush that has failed is
+   at most one ahead, and can have no effect after a later one was answered.
+7. A node that copies a partition is told all generations as in 2. So moves and refills keep 1 true.
+8. A node drops the keys of a generation only when it has a later one on disk
+   (`node/extensions/flush/sweeper.py`). No other node has to agree, since no client can reach
+   them.
+
+A region joins a shared bucket empty, and must forget its own flushes of it: they would empty the
+bucket everywhere. So each join begins an *era* of this region, in which generations start from 0.
+"""
+
+import struct
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from dynamo.core.cluster.facts import GENERATION, Fact
+from dynamo.core.ids import (
+    Key,
+    check_encoded_key,
+    encode_key,
+    generation_of,
+    generation_tag,
+    prefixes_of,
+)
+from dynamo.core.regions.facts import RegionFacts
+from dynamo.errors import CodecError
+
+FLUSHED_BUCKETS_MAX: Final = 1024
+"""The most buckets that can ever be flushed, since each keeps its gossiped fact for ever."""
+
+NUMBER_MAX: Final = 2**62
+
+_ORIGIN_BYTES: Final = 3
+_VERSION: Final = struct.Struct(">IQ")
+
+
+class Generation(NamedTuple):
+    """A bucket's generation, which each flush advances.
+
+    `bucket` is encoded. Only `number` is stored in keys and sent to other regions; `era` is local
+    to this region.
+    """
+
+    bucket: bytes
+    era: int
+    number: int
+
+    def to_fact(self) -> Fact:
+        """Encode the generation as a fact to gossip."""
+        return Fact(GENERATION + self.bucket, _VERSION.pack(self.era, self.number), b"")
+
+
+def decode_generation(fact: Fact) -> Generation:
+    """The inverse of `Generation.to_fact`. Raises `CodecError` if the fact is malformed."""
+    kind, bucket = fact.name[:1], fact.name[1:]
+    is_bucket = check_encoded_key(bucket + b"k")[1] == len(bucket)
+    if kind != GENERATION or not is_bucket or len(fact.version) != _VERSION.size or fact.body:
+        raise CodecError("not the generation of a bucket")
+    generation = Generation(bucket, *_VERSION.unpack(fact.version))
+    if generation.number > NUMBER_MAX:
+        raise CodecError(f"a generation is at most {NUMBER_MAX}")
+    return generation
+
+
+class Generations:
+    """The generations that one node knows. Buckets and keys are encoded, unless they are a `Key`.
+
+    Attributes:
+        known: the current generation of each bucket that was ever flushed.
+    """
+
+    def __init__(self, regions: RegionFacts) -> None:
+        self.known: dict[bytes, Generation] = {}
+        self._stored: dict[bytes, Generation] = {}
+        self._regions = regions
+        # Caches the last bucket prefix and current tag that `is_current` saw, since most keys
+        # repeat it.
+        self._last_current_prefix: tuple[bytes, ...] = ()
+
+    # -- facts -----------------------------------------------------------------------------------
+
+    def apply(self, fact: Fact) -> Fact:
+        """Apply a newer fact, and return the generation now in force. Raises `CodecError`."""
+        heard = decode_generation(fact)
+        self.known[heard.bucket] = current = max(heard, self._first_generation(heard.bucket))
+        self._last_current_prefix = ()
+        return current.to_fact()
+
+    def stored(self, fact: Fact) -> None:
+        """Note that a fact, of any kind, has reached the disk."""
+        if fact.name[:1] == GENERATION:
+            self._stored[fact.name[1:]] = decode_generation(fact)
+
+    def is_stored(self, bucket: bytes) -> bool:
+        """Whether the current generation of a bucket is on disk."""
+        return self._stored.get(bucket) == self.known.get(bucket)
+
+    def of(self, bucket: bytes) -> Generation:
+        """The current generation of a bucket."""
+        return self.known.get(bucket) or self._first_generation(bucket)
+
+    def after(self, generation: Generation) -> Generation:
+        """The generation that the next flush after `generation` begins.
+
+        In a shared bucket, the low bytes of the number come from the share's `origin` id. So the
+        number differs from those used before a region joined, under which a write concurrent with
+        the join may have left a key. After sharing ends, the low bytes are all ones, so that no
+        earlier failed flush has a higher number.
+        """
+        region_config, origin, bits = self._regions.region_config, b"", 8 * _ORIGIN_BYTES
+        if share := region_config.share_of(generation.bucket):
+            origin = share.origin[:_ORIGIN_BYTES]
+        elif any(
+            generation.bucket.startswith(ended.prefix) for ended in region_config.entries.values()
+        ):
+            origin = b"\xff" * _ORIGIN_BYTES
+        count = (generation.number >> bits) + 1
+        return generation._replace(number=count << bits | int.from_bytes(origin))
+
+    # -- eras ------------------------------------------------------------------------------------
+
+    def _first_generation(self, bucket: bytes) -> Generation:
+        shares = self._regions.region_config.entries.values()
+        era = max((one.era for one in shares if bucket.startswith(one.prefix)), default=0)
+        return Generation(bucket, era, 0)
+
+    def next_era(self) -> int:
+        """A new era, so that a shared bucket which this region joins restarts at generation 0."""
+        eras = [one.era for one in self._regions.region_config.entries.values()]
+        return 1 + max([0, *eras, *(one.era for one in self.known.values())])
+
+    def restarts(self) -> Iterator[Fact]:
+        """Facts that reset each bucket to generation 0 if its generation is from an earlier era."""
+        for known in [*self.known.values()]:
+            if (first := self._first_generation(known.bucket)) > known:
+                yield first.to_fact()
+
+    # -- keys ------------------------------------------------------------------------------------
+
+    def encode(self, key: Key) -> bytes:
+        """`encode_key` in the current generation: the key as replicas hold it."""
+        return self.tagged(encode_key(key)) if self.known else encode_key(key)
+
+    def tagged(self, plain: bytes) -> bytes:
+        """Add the current generation's tag to an untagged key or prefix."""
+        known = self.known.get(prefixes_of(plain)[0]) if self.known and plain else None
+        if known is None:
+            return plain
+        return known.bucket + generation_tag(known.number) + plain[len(known.bucket) :]
+
+    def is_current(self, key: bytes) -> bool:
+        """Whether a key, or a prefix that includes the bucket name, has the current generation."""
+        if key.startswith(self._last_current_prefix):
+            return True
+        bucket, number = generation_of(key)
+        known = self.known.get(bucket)
+        if known and known.number:
+            self._last_current_prefix = (bucket + generation_tag(known.number),)
+        return number == (known.number if known else 0)
+
+    def flushed_below(self, bucket: bytes) -> int:
+        """The generation number below which the bucket's keys are flushed and may be dropped."""
+        stored = self._stored.get(bucket)
+        return stored.number if stored and stored.era == self.of(bucket).era else 0
+
+    def is_flushed(self, key: bytes) -> bool:
+        """Whether a key belongs to a flushed generation, and so may be dropped from disk."""
+        if not self.known or self.is_current(key):
+            return False
+        bucket, number = generation_of(key)
+        return number < self.flushed_below(bucket)

@@ -1,0 +1,67 @@
+"""Which writes a bucket without siblings hides, although no client meant to replace them.
+
+A write without a context replaces every earlier value, as its client wants. So only two cases lose
+a write in silence, and each has one node that counts it:
+
+    a write's context does not cover the value that it replaces      its coordinator
+    two versions meet, and neither coordinator had the other         the key's first primary
+
+Example: two clients read x, and write y and z with its context. If the coordinator of z has y by
+then, it counts y. Otherwise the first primary gets both, and counts the older one.
+"""
+
+from collections.abc import Callable
+
+from dynamo.core.encoding.codec import decode_value, is_tombstone
+from dynamo.core.ids import Dot
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import Context, Siblings
+
+
+def hidden_by_write(
+    held: Siblings, value: bytes, context: Context, cluster_ms: Callable[[], int]
+) -> list[Value]:
+    """The value that `held` shows, if a write with this context replaces it without covering it.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    unseen = held.supersede(context)
+    if not (context and len(unseen)):
+        return []
+    unseen_dots, now_ms = dict(unseen.dots()), cluster_ms()
+    return [
+        shown
+        for dot, shown in visible_values(held, Conflicts.LATEST)
+        if dot in unseen_dots and _is_loss(shown, now_ms, is_key_deleted=is_tombstone(value))
+    ]
+
+
+def hidden_by_merge(held: Siblings, merged: Siblings, now_ms: int) -> list[Value]:
+    """The values that are hidden in `merged`, and were not yet in `held`.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    before = _hidden_values(held, now_ms)
+    return [value for dot, value in _hidden_values(merged, now_ms).items() if dot not in before]
+
+
+def _hidden_values(state: Siblings, now_ms: int) -> dict[Dot, Value]:
+    shown = dict(visible_values(state, Conflicts.LATEST))
+    is_key_deleted = all(value.deleted for value in shown.values())
+    others = {dot: decode_value(encoded) for dot, encoded in state.dots() if dot not in shown}
+    return {
+        dot: value
+        for dot, value in others.items()
+        if _is_loss(value, now_ms, is_key_deleted=is_key_deleted)
+    }
+
+
+def _is_loss(hidden: Value, now_ms: int, *, is_key_deleted: bool) -> bool:
+    """Whether a client would miss a hidden value or tombstone. Data types merge instead."""
+    if hidden.datatype_state or hidden.is_touch:
+        return False
+    return not is_key_deleted if hidden.deleted else hidden.is_alive(now_ms)

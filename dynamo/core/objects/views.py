@@ -1,0 +1,112 @@
+"""An object as clients see it: its values, and the context for the next write."""
+
+from collections.abc import Callable
+
+import msgspec
+
+from dynamo.core.datatypes.as_objects import joined_values
+from dynamo.core.datatypes.content import Content
+from dynamo.core.datatypes.join import time_for
+from dynamo.core.datatypes.members.queries import MemberQueryResult
+from dynamo.core.datatypes.operations import ReadResult
+from dynamo.core.encoding.codec import encoded_context_of
+from dynamo.core.ids import Dot
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.values import Value
+from dynamo.core.versioning.conditions import ResourceState, siblings_tag, vtag
+from dynamo.core.versioning.siblings import Siblings
+from dynamo.errors import only_stand_ins
+
+
+class ObjectView(msgspec.Struct, frozen=True):
+    """An object as clients see it.
+
+    Attributes:
+        values: with their dots, tombstones included. Expired values are left out; if no
+            value is alive, they are shown as tombstones.
+        context: encoded. It covers all siblings, even if only one of them is shown.
+        exists: whether any of the values is not a tombstone.
+        state: all that the replicas hold.
+        is_from_stand_ins: no primary has answered, so older values may be missing.
+        expired: how many values have expired.
+        now_ms: the cluster time of the view; 0 if no value has an instant of expiry.
+        content: of the data type among the values, whose siblings are joined into one.
+        selected: the members that `content` has of a large collection.
+    """
+
+    values: list[tuple[Dot, Value]]
+    context: bytes
+    exists: bool
+    state: Siblings
+    is_from_stand_ins: bool = False
+    expired: int = 0
+    now_ms: int = 0
+    content: Content | None = None
+    selected: MemberQueryResult | None = None
+
+    def as_resource(self) -> ResourceState:
+        """What conditions are checked against: the single value, or all siblings together."""
+        # A tombstone is a version too. Clients have the shortened context, or from older releases
+        # the full one.
+        contexts = (self.state.context(), self.state.version_vector()) if self.values else ()
+        if not self.exists:
+            return ResourceState(False, "", 0, contexts)
+        newest_ms = max(value.modified_at_ms for _, value in self.values)
+        if len(self.values) == 1:
+            return ResourceState(True, vtag(self.values[0][0]), newest_ms, contexts)
+        # The ETag includes the count of expired values, since expiry changes the response but not
+        # the context. It uses the context without the key's hash, so an upgrade does not change it.
+        tag = siblings_tag(encoded_context_of(self.state) + bytes(self.expired))
+        return ResourceState(True, tag, newest_ms, contexts)
+
+    def require_known_absence(self, conflicts: Conflicts) -> None:
+        """Refuse a conditional write that could hide the value which its condition is to protect.
+
+        Raises:
+            QuorumError: only stand-ins say that the key is absent, and its bucket has no siblings.
+        """
+        if self.is_from_stand_ins and not (self.exists or conflicts is Conflicts.SIBLINGS):
+            raise only_stand_ins()
+
+
+def view_of(
+    state: Siblings,
+    conflicts: Conflicts,
+    cluster_ms: Callable[[], int],
+    by_stand_ins: bool = False,
+    seen: ReadResult | None = None,
+    key_hash: bytes = b"",
+) -> ObjectView:
+    """The client's view of a stored state, after expiry and the bucket's conflict resolution.
+
+    A large collection is shown without members, unless `seen` supplies the members that were read.
+    With `key_hash`, the view's causal context is valid only for this key (`api/contexts.py`).
+    """
+    values, context = visible_values(state, conflicts), encoded_context_of(state, key_hash)
+    exists = may_expire = is_typed = False
+    for _, value in values:
+        exists = exists or not value.deleted
+        may_expire = may_expire or value.expires_at_ms is not None
+        if value.datatype_state and not value.deleted:
+            is_typed = True
+    if not (may_expire or is_typed):
+        return ObjectView(values, context, exists, state, by_stand_ins)
+    now_ms, content = time_for((value for _, value in values), cluster_ms), None
+    if is_typed:
+        values, content = joined_values(state, now_ms, seen)
+    selected = next(iter(seen.answers.values())) if seen and seen.answers else None
+    if content is not None and selected is not None:
+        content = selected.as_part_of(content)
+    shown = [(dot, value) for dot, value in values if not value.has_expired(now_ms)]
+    expired = len(values) - len(shown)
+    exists = any(not value.deleted for _, value in shown)
+    if not exists:
+        shown = [(dot, _as_tombstone(value)) for dot, value in values]
+    return ObjectView(
+        shown, context, exists, state, by_stand_ins, expired, now_ms, content, selected
+    )
+
+
+def _as_tombstone(value: Value) -> Value:
+    return Value(body=b"", content_type="", modified_at_ms=value.modified_at_ms, deleted=True)

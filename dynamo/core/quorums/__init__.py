@@ -1,0 +1,1 @@
+"""Quorums: what a request asks for, and when its replies are enough."""

@@ -1,0 +1,89 @@
+"""Quorums: what a read or write asks for (Dynamo 4.5, 4.6). `tally.py` counts the replies."""
+
+from dataclasses import dataclass
+from functools import cached_property
+
+from dynamo.core.values import Conflicts as Conflicts
+
+N_MAX = 64
+"""The highest N that a bucket can have; clusters use 3 to 5."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class WriteQuorum:
+    """What a write needs before it is acknowledged.
+
+    Attributes:
+        n: replicas of the key.
+        w: nodes that must have stored the write.
+        pw: primaries that must have stored it.
+        dw: nodes that must have it on disk. Replicas acknowledge only durable writes, so the same
+            replies count for `w` and `dw`.
+        node_confirms: distinct machines that must have stored it. Where each has one node, the same
+            replies count again; otherwise see `requirements.py`.
+        sloppy: stand-ins may replace unreachable primaries.
+    """
+
+    n: int
+    w: int
+    pw: int = 0
+    dw: int = 0
+    node_confirms: int = 0
+    sloppy: bool = True
+
+    @cached_property
+    def needed(self) -> int:
+        """Acknowledgements needed from any nodes, at least one."""
+        return max(self.w, self.dw, self.node_confirms, 1)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReadQuorum:
+    """What a read needs before it is answered.
+
+    Attributes:
+        n: replicas of the key.
+        r: nodes that must answer.
+        pr: primaries among them.
+        node_confirms: distinct machines that must answer.
+        basic_quorum: with `notfound_ok` off, fail once a majority of replicas lacks the key.
+        notfound_ok: "not found" counts as an answer.
+        sloppy: stand-ins may replace unreachable primaries.
+        counts_refilling: primaries that may have lost data count as stand-ins, if others are few.
+    """
+
+    n: int
+    r: int
+    pr: int = 0
+    node_confirms: int = 0
+    basic_quorum: bool = False
+    notfound_ok: bool = True
+    sloppy: bool = True
+    counts_refilling: bool = False
+
+    @cached_property
+    def needed(self) -> int:
+        """Answers needed from any nodes."""
+        return max(self.r, self.node_confirms, 1)
+
+
+def majority(count: int) -> int:
+    """The smallest number that is more than half of `count`."""
+    return count // 2 + 1
+
+
+def resolve_count(count: int | str, n: int) -> int:
+    """A count as a number of replicas. Like Riak, accepts negative numbers, which mean 0."""
+    if isinstance(count, int):
+        return max(count, 0)
+    return {"one": 1, "quorum": majority(n), "all": n}[count]
+
+
+def reads_all_writes(read: ReadQuorum, write: WriteQuorum) -> bool:
+    """Whether every read quorum intersects every write quorum: strict, and R + W > N."""
+    return not write.sloppy and read.r + write.needed > write.n
+
+
+def are_majorities(read: ReadQuorum, write: WriteQuorum) -> bool:
+    """Whether both quorums are strict majorities, so any two requests share a primary."""
+    return 2 * min(read.r, write.needed) > write.n and not write.sloppy

@@ -1,0 +1,214 @@
+"""A quorum as a list of requirements: so many answers from certain nodes or machines.
+
+`QuorumRequirement.count_acks` is where answers are counted: for requests (`tally.py`), lists,
+queries and regions.
+
+While a partition moves from one replica set to another, a request needs its quorum in both. So it
+has a replica in common with every request that knows only one of the sets, and none of them can
+miss a write of the other (`core/cluster/placement.py` has the proof).
+
+    old A B C, new A B D, W=2        enough: A B, or A C D, or B C D
+
+A node in both sets counts in both. A stand-in counts where the node that it replaces does. If there
+are too few stand-ins for a set, a sloppy quorum needs only as many answers as the set has filled
+slots, and W nodes in all. So any W nodes take a sloppy write, as when nothing moves.
+
+The sets can have different sizes: the cluster or the bucket's `n_val` grows or shrinks. Then a set
+of s nodes needs the same fraction of them, R * s / N rounded up. Since R + W > N, two such quorums
+still have a node in common.
+
+Where nodes share machines, `node_confirms` also counts machines, over both sets together.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence, Set
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from dynamo.core.ids import NodeId
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, majority
+
+Sets = Sequence[Set[NodeId]]
+"""The replica sets of a partition that moves, the old one first."""
+
+Slots = Iterable[tuple[NodeId, NodeId | None]]
+"""Nodes, each with the primary that it stands in for, or None."""
+
+StandIns = Mapping[NodeId, NodeId | None]
+"""For each stand-in, the primary that it replaces."""
+
+_NO_STAND_INS: Final[StandIns] = {}
+
+
+class QuorumRequirement(Struct, frozen=True, eq=False):
+    """One requirement of a quorum, such as R or PW.
+
+    Attributes:
+        what: its name in an error.
+        count: how many must answer.
+        of_primaries: stand-ins do not count.
+        among: only these primaries and their stand-ins count; None if all do.
+        machines: the machine of each node, if distinct machines are counted.
+    """
+
+    what: str
+    count: int
+    of_primaries: bool = False
+    among: Set[NodeId] | None = None
+    machines: Mapping[NodeId, str] | None = None
+
+    def count_acks(self, nodes: Set[NodeId], stands_in_for: StandIns = _NO_STAND_INS) -> int:
+        """How many answers from `nodes` count towards this requirement."""
+        if self.among is not None:
+            nodes = {node for node in nodes if (stands_in_for.get(node) or node) in self.among}
+        if self.of_primaries:
+            nodes = {node for node in nodes if stands_in_for.get(node) is None}
+        return len(nodes if self.machines is None else {self.machines[node] for node in nodes})
+
+
+class Shortfall(NamedTuple):
+    """The requirement that a quorum missed, for the error."""
+
+    what: str
+    needed: int
+    got: int
+
+
+class MinAcks(Struct, frozen=True):
+    """A quorum that any `count` primaries among `required_nodes` meet; None stands for all."""
+
+    count: int
+    required_nodes: Set[NodeId] | None
+
+
+def first_unmet(
+    requirements: Iterable[QuorumRequirement],
+    nodes: Set[NodeId],
+    stands_in_for: StandIns = _NO_STAND_INS,
+) -> Shortfall | None:
+    """The first requirement that answers from `nodes` do not meet; None if they are a quorum."""
+    for requirement in requirements:
+        if (got := requirement.count_acks(nodes, stands_in_for)) < requirement.count:
+            return Shortfall(requirement.what, requirement.count, got)
+    return None
+
+
+def choose(requirements: Iterable[QuorumRequirement], primaries: Sequence[NodeId]) -> list[NodeId]:
+    """Choose the primaries to ask: for each requirement, the first ones that satisfy it."""
+    chosen: list[NodeId] = []
+    for requirement in requirements:
+        chosen += [node for node in primaries if requirement.count_acks({node})][
+            : requirement.count
+        ]
+    return [*dict.fromkeys(chosen)]
+
+
+def requirements_of(
+    quorum: ReadQuorum | WriteQuorum, slots: Slots, sets: Sets, machines: Mapping[NodeId, str]
+) -> Sequence[QuorumRequirement]:
+    """All quorum requirements of a request to the nodes in `slots`.
+
+    During a move, they apply in each replica set and to both sets together. `node_confirms` also
+    counts distinct machines.
+    """
+    requirements = _requirements(quorum)
+    if sets:
+        is_sloppy = quorum.sloppy and not any(
+            requirement.of_primaries for requirement in requirements
+        )
+        requirements = (
+            *in_each_set(requirements, quorum.n, sets, slots if is_sloppy else ()),
+            *requirements,
+        )
+    if machines and quorum.node_confirms > 1:
+        requirements = (
+            *requirements,
+            QuorumRequirement("node_confirms", quorum.node_confirms, machines=machines),
+        )
+    return requirements
+
+
+def in_each_set(
+    requirements: Sequence[QuorumRequirement], n: int, sets: Sets, sloppy_slots: Slots = ()
+) -> list[QuorumRequirement]:
+    """Scale requirements that are given for `n` replicas to each replica set.
+
+    For a sloppy quorum, a set needs no more answers than it has nodes or stand-ins in
+    `sloppy_slots`.
+    """
+    return [
+        replace(one, count=min(scaled_quorum(one.count, len(nodes), n), most), among=nodes)
+        for nodes, most in (_counted(sets, sloppy_slots) if sets else ())
+        for one in requirements
+    ]
+
+
+def majorities(sets: Sets, w: int = 0, n: int = 1) -> list[QuorumRequirement]:
+    """Require a majority of the primaries in each replica set, or `w` of `n` if that is more."""
+    return [
+        QuorumRequirement(
+            "PW", max(majority(len(nodes)), scaled_quorum(w, len(nodes), n)), True, nodes
+        )
+        for nodes in sets
+    ]
+
+
+def min_acks(requirements: Iterable[QuorumRequirement]) -> MinAcks | None:
+    """Reduce the requirements to one count, for a batch.
+
+    Returns None if distinct machines are required, which only a `Tally` can count.
+    """
+    count, among = 0, None
+    for requirement in requirements:
+        if requirement.machines is not None:
+            return None
+        if requirement.among is not None:
+            among = requirement.among if among is None else among & requirement.among
+        count = max(count, requirement.count)
+    return MinAcks(count, among)
+
+
+@lru_cache
+def usual_min_acks(quorum: ReadQuorum | WriteQuorum, nodes_share_machines: bool) -> int | None:
+    """How many primaries meet a quorum while their partition does not move; None as `min_acks`."""
+    if nodes_share_machines and quorum.node_confirms > 1:
+        return None
+    return max(requirement.count for requirement in _requirements(quorum))
+
+
+def scaled_quorum(needed: int, nodes: int, n: int) -> int:
+    """Scale a quorum of `needed` out of `n` to a set of `nodes`, rounding up."""
+    return min(-(-needed * nodes // n), nodes)
+
+
+@lru_cache
+def _requirements(quorum: ReadQuorum | WriteQuorum) -> tuple[QuorumRequirement, ...]:
+    """The needs of a quorum, in the order in which Riak's errors name them."""
+    confirms = QuorumRequirement("node_confirms", quorum.node_confirms)
+    if isinstance(quorum, WriteQuorum):
+        durable = QuorumRequirement("DW", max(quorum.dw, 1))
+        requirements = [
+            QuorumRequirement("PW", quorum.pw, True),
+            confirms,
+            QuorumRequirement("W", quorum.w),
+            durable,
+        ]
+    else:
+        primaries, nodes = (
+            QuorumRequirement("PR", quorum.pr, True),
+            QuorumRequirement("R", max(quorum.r, 1)),
+        )
+        requirements = [primaries, nodes] if quorum.pr >= quorum.r else [nodes, primaries]
+        requirements.append(confirms)
+    return tuple(requirement for requirement in requirements if requirement.count > 0)
+
+
+def _counted(sets: Sets, sloppy_slots: Slots) -> list[tuple[Set[NodeId], int]]:
+    """The replica sets that need a quorum, each with the most answers that it can supply."""
+    filled = {stands_in_for or node for node, stands_in_for in sloppy_slots}
+    if not filled:
+        return [(nodes, len(nodes)) for nodes in sets]
+    reached: list[Set[NodeId]] = [nodes for nodes in sets if nodes & filled] or [filled]
+    return [(nodes, len(nodes & filled)) for nodes in reached]

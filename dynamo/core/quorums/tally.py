@@ -1,0 +1,230 @@
+"""Counts the replies to a request against its quorum requirements (`requirements.py`).
+
+A verdict is *pending*, *met* or *lost*. A request is lost as soon as success from every silent node
+would still be too few, so it fails at once and not at its deadline.
+"""
+
+import enum
+from collections.abc import Iterable, Mapping, Sequence, Set
+
+from dynamo.core.ids import NodeId
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.requirements import (
+    QuorumRequirement,
+    Sets,
+    Shortfall,
+    Slots,
+    requirements_of,
+)
+
+
+class QuorumVerdict(enum.Enum):
+    """Whether a quorum is still pending, is met, or can no longer be met."""
+
+    PENDING = "pending"
+    MET = "met"
+    LOST = "lost"
+
+
+class Tally:
+    """Counts the replicas' successes and failures for one request. Report each node once.
+
+    Attributes:
+        good: the nodes that have succeeded.
+    """
+
+    def __init__(
+        self,
+        quorum: ReadQuorum | WriteQuorum,
+        slots: Slots,
+        sets: Sets = (),
+        machines: Mapping[NodeId, str] | None = None,
+    ) -> None:
+        """Count replies from `slots`. `sets` and `machines` come from the preference list."""
+        self._stands_in_for = dict(slots)
+        self._requirements = requirements_of(
+            quorum, self._stands_in_for.items(), sets, machines or {}
+        )
+        self._waiting = set(self._stands_in_for)
+        self.good: set[NodeId] = set()
+
+    def asked(self, stand_in: NodeId, primary: NodeId) -> None:
+        """A stand-in was asked too, so a quorum that was lost may be pending again."""
+        self._stands_in_for[stand_in] = primary
+        self._waiting.add(stand_in)
+
+    def succeeded(self, node: NodeId) -> None:
+        """Record a success: the node stored the write, or a read found a value or tombstone."""
+        self._waiting.discard(node)
+        self.good.add(node)
+
+    def failed(self, node: NodeId) -> None:
+        """A node refused, disconnected or timed out. This overrides its earlier success."""
+        self._waiting.discard(node)
+        self.good.discard(node)
+
+    @property
+    def all_replied(self) -> bool:
+        """Whether every node that was asked has answered."""
+        return not self._waiting
+
+    @property
+    def verdict(self) -> QuorumVerdict:
+        """Whether the quorum is pending, met or lost, given the replies so far."""
+        return self._verdict(self._requirements)
+
+    def shortfall(self, *, before_sending: bool = False) -> Shortfall:
+        """The first unmet requirement in the replica set that has lost its quorum.
+
+        Args:
+            before_sending: nothing was sent yet, so count the nodes that could be asked.
+        """
+        lost = next(
+            (n for n in self._requirements if self._verdict([n]) is QuorumVerdict.LOST),
+            self._requirements[0],
+        )
+        for requirement in self._requirements:
+            nodes = self._waiting | self.good if before_sending else self._answered(requirement)
+            got = requirement.count_acks(nodes, self._stands_in_for)
+            if got < requirement.count and (requirement.among, requirement.machines) == (
+                lost.among,
+                lost.machines,
+            ):
+                break
+        return Shortfall(requirement.what, requirement.count, got)
+
+    def _verdict(self, requirements: Iterable[QuorumRequirement]) -> QuorumVerdict:
+        verdict = QuorumVerdict.MET
+        for requirement in requirements:
+            if (
+                requirement.count_acks(self._counted_nodes(requirement), self._stands_in_for)
+                < requirement.count
+            ):
+                if (
+                    requirement.count_acks(self._possible(requirement), self._stands_in_for)
+                    < requirement.count
+                ):
+                    return QuorumVerdict.LOST
+                verdict = QuorumVerdict.PENDING
+        return verdict
+
+    def _answered(self, _requirement: QuorumRequirement) -> Set[NodeId]:
+        """The nodes whose answers may count towards a requirement."""
+        return self.good
+
+    def _counted_nodes(self, _requirement: QuorumRequirement) -> Set[NodeId]:
+        """The nodes whose answers already count, whatever the others will reply."""
+        return self.good
+
+    def _possible(self, requirement: QuorumRequirement) -> Set[NodeId]:
+        """The nodes that would count if every outstanding request succeeded."""
+        return self._waiting | self._answered(requirement)
+
+    def _in(self, among: Set[NodeId] | None, nodes: Set[NodeId]) -> Set[NodeId]:
+        """Those `nodes` that are in the replica set `among`, or stand in for one of it."""
+        if among is None:
+            return nodes
+        return {node for node in nodes if (self._stands_in_for[node] or node) in among}
+
+    def _primaries(self, nodes: Set[NodeId]) -> Set[NodeId]:
+        return {node for node in nodes if self._stands_in_for[node] is None}
+
+
+class ReadTally(Tally):
+    """The tally of a read, which also decides when "not found" counts as an answer.
+
+    From a stand-in it counts only once all primaries have answered or failed. Otherwise two fast
+    stand-ins could outvote the one slow primary that has the value.
+
+    Without `notfound_ok`, "not found" does not count from the *judges*: all replicas, or during a
+    move the old set. New replicas are still copying, so a key missing there means nothing. But the
+    judges alone cannot declare a key missing: the new set may have writes that they lack.
+    """
+
+    def __init__(
+        self,
+        quorum: ReadQuorum,
+        slots: Slots,
+        sets: Sets = (),
+        machines: Mapping[NodeId, str] | None = None,
+    ) -> None:
+        super().__init__(quorum, slots, sets, machines)
+        self._quorum = quorum
+        self._judges = judges = self._requirements[0].among
+        self._requirements_of_judges = [
+            one for one in self._requirements if one.among is judges and not one.machines
+        ]
+        self._others: Sequence[QuorumRequirement] = self._requirements[
+            len(self._requirements_of_judges) :
+        ]
+        self._missing: set[NodeId] = set()
+        self._failed: set[NodeId] = set()
+
+    def missing(self, node: NodeId) -> None:
+        """Record that a node answered "not found"."""
+        self._waiting.discard(node)
+        self._missing.add(node)
+
+    def failed(self, node: NodeId) -> None:
+        super().failed(node)
+        self._failed.add(node)
+
+    def count_as_stand_in(self, node: NodeId, *, has_key: bool) -> None:
+        """Count a primary whose answer was taken for a failure, but not as a primary."""
+        self._failed.discard(node)
+        self._stands_in_for[node] = node
+        (self.succeeded if has_key else self.missing)(node)
+
+    @property
+    def verdict(self) -> QuorumVerdict:
+        """Whether the read quorum is pending, met or lost, given the replies so far."""
+        judged, others = self._verdict(self._requirements_of_judges), self._verdict(self._others)
+        if judged is QuorumVerdict.PENDING and self._quorum.basic_quorum:
+            against = self._not_found() | self._in(self._judges, self._failed)
+            if len(against) > (len(self._judges or ()) or self._quorum.n) // 2:
+                judged = QuorumVerdict.LOST
+        if others is QuorumVerdict.MET or (
+            judged is QuorumVerdict.LOST and not self._has_uncounted_not_found()
+        ):
+            return judged
+        return others
+
+    @property
+    def may_be_not_found(self) -> bool:
+        """Whether a read that missed its quorum may answer "not found" instead of an error.
+
+        The caller must still check that the nodes with the key hold only tombstones.
+        """
+        return self._has_uncounted_not_found() and self._verdict(self._others) is QuorumVerdict.MET
+
+    @property
+    def only_not_found(self) -> bool:
+        """Whether the read missed its quorum only because no node that answered has the key."""
+        return not self.good and self.may_be_not_found
+
+    def _not_found(self) -> Set[NodeId]:
+        """The replicas whose "not found" does not count as an answer, as `notfound_ok` is off."""
+        return frozenset() if self._quorum.notfound_ok else self._in(self._judges, self._missing)
+
+    def _has_uncounted_not_found(self) -> bool:
+        """Whether a replica's "not found" went uncounted, and none in its set failed."""
+        return bool(self._not_found()) and not self._in(self._judges, self._failed)
+
+    def _answered(self, requirement: QuorumRequirement) -> Set[NodeId]:
+        if self._missing and (self._quorum.notfound_ok or requirement in self._others):
+            return self.good | self._missing
+        return self.good
+
+    def _counted_nodes(self, requirement: QuorumRequirement) -> Set[NodeId]:
+        nodes = self._answered(requirement)
+        if nodes is not self.good and self._primaries(self._in(requirement.among, self._waiting)):
+            return self.good | self._primaries(self._missing)
+        return nodes
+
+    def _possible(self, requirement: QuorumRequirement) -> Set[NodeId]:
+        judges, nodes = self._judges, super()._possible(requirement)
+        # Wait for the last answer, to distinguish a missing key from one on too few nodes.
+        is_open = self._has_uncounted_not_found() and not self._in(judges, self.good)
+        if is_open and self._in(judges, self._waiting) and not self._quorum.basic_quorum:
+            return nodes | self._missing
+        return nodes

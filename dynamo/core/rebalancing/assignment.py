@@ -1,0 +1,239 @@
+"""Assigns partitions to nodes after any change of the members.
+
+Every partition has an explicit list of replicas. A change of members moves few copies besides those
+that must move. The result depends only on the arguments, so a plan is committed as it was shown.
+
+1. Each node has a fair share of the copies. Its load may be the whole number below or above.
+2. A copy on a node that left, or that breaks the rules, leaves an empty slot.
+3. Nodes with too few copies take empty slots first, then slots of nodes with too many.
+4. Where no such step is left, a chain of them may help: A takes a slot from B, which takes one from
+   C. Breadth-first search finds the shortest chain, or that there is none.
+5. The same search reorders the lists until the first k slots are shared fairly too, for each k.
+
+Each step and each chain brings a load closer to its bounds and none further away, so they end. The
+result is stable: dealt again, all loads are within their bounds or beyond the reach of any chain.
+
+A deal takes time for each partition. So if there are far more partitions than the members need,
+only the first ones are dealt, and the others repeat them.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from mmh3 import hash64
+
+from dynamo.core.cluster.placement import Replicas
+from dynamo.core.cluster.zones import sites_of, spread
+from dynamo.core.ids import NodeId
+from dynamo.core.rebalancing.balance import SlotTable
+
+_CANDIDATE_SLOTS_MAX = 12
+"""How many slots a node chooses among. More choices spread the load of a lost node better."""
+
+_PERIOD_MIN = 1024
+_OWNED_MIN = 32
+"""The minimum length of a repeated assignment, and the lightest node's minimum partitions in it.
+
+That node's load is then within 1 % of its share with three replicas.
+"""
+
+_ReplicaSlot = tuple[int, int]
+"""A replica slot: (partition, index in the partition's replica list)."""
+
+
+class MemberLoad(NamedTuple):
+    """A member's weight and failure domains, which decide the partitions that it is assigned.
+
+    Attributes:
+        weight: relative to other members, at least 1.
+        zone: nodes of one zone may fail together.
+        machine: nodes of one machine always fail together.
+    """
+
+    weight: int = 1
+    zone: str = ""
+    machine: str = ""
+
+
+def assign_partitions(
+    now: Sequence[Replicas], members: Mapping[NodeId, MemberLoad], copies: int
+) -> list[Replicas]:
+    """Who should hold each partition, given who holds it now.
+
+    Every partition gets `copies` members, or all if there are fewer. They are on as many machines
+    and zones as possible, and so are the first k of them, for each k.
+
+    Args:
+        now: the replicas of each partition. They may be too few, too many, or members no more.
+        members: the nodes that may hold partitions.
+        copies: the number of replicas of each partition, at least 1.
+    """
+    ids = sorted(members)
+    copies = min(copies, len(ids))
+    if not copies:
+        return [()] * len(now)
+    weights = [members[node].weight for node in ids]
+    sites = [*sites_of(members).values()]
+    numbers = {node: number for number, node in enumerate(ids)}
+    nobody = len(ids)
+    period = _repeating_period(now, max(_PERIOD_MIN, _OWNED_MIN * sum(weights) // min(weights)))
+    rows = [[numbers.get(node, nobody) for node in dict.fromkeys(nodes)] for nodes in period]
+
+    _vacate_slots(rows, SlotTable(rows, weights, sites, copies))
+    table = SlotTable(rows, weights, sites, copies)
+    _assign_slots(table)
+    table.balance()
+    assert not table.loads[nobody], "every slot has a node"
+    for row in rows:
+        row[:] = spread(row, sites.__getitem__)
+    for k in range(copies - 1, 0, -1):
+        SlotTable(rows, weights, sites, k).balance()
+    return [tuple([ids[node] for node in row]) for row in rows] * (len(now) // len(period))
+
+
+def _repeating_period(now: Sequence[Replicas], length_min: int) -> Sequence[Replicas]:
+    """Halve the assignment while both halves are equal, down to `length_min` partitions."""
+    while (half := len(now) // 2) >= length_min and now[:half] == now[half:]:
+        now = now[:half]
+    return now
+
+
+def _vacate_slots(rows: list[list[int]], table: SlotTable) -> None:
+    """Give each partition k replica slots, and empty the slots of nodes that may not stay.
+
+    Where one of several nodes has to go, it is the most loaded one.
+    """
+    for row in rows:
+        slots = (row + [table.nobody] * table.k)[: table.k]
+        nodes = [node for node in row if node != table.nobody]
+        staying = _staying_nodes(nodes, table)
+        if len(staying) < min(len(nodes), table.k):
+            nodes.sort(key=lambda node: table.loads[node] / table.fair_loads[node])
+            staying = _staying_nodes(nodes, table)
+        late = [node for node in staying if node not in slots]
+        row[:] = [
+            node if node in staying else late.pop(0) if late else table.nobody for node in slots
+        ]
+        for before, after in zip(slots, row, strict=True):
+            table.loads[before] -= 1
+            table.loads[after] += 1
+
+
+def _staying_nodes(nodes: Iterable[int], table: SlotTable) -> list[int]:
+    staying: list[int] = []
+    for node in nodes:
+        if table.fits(node, staying):
+            staying.append(node)
+    return staying
+
+
+def _assign_slots(table: SlotTable) -> None:
+    """Give underloaded nodes the empty slots, and then slots of overloaded nodes."""
+    company = _PairCounts(table)
+    only_nobody = [len(table.rows)] * table.nobody + [0]
+    # In each round, nodes with a load over `above[node]` give slots to nodes with a load under
+    # `below[node]`. The first round only fills empty slots.
+    for above, below in (
+        (only_nobody, table.least),
+        (table.most, table.least),
+        (table.most, table.most),
+        (table.least, table.least),
+    ):
+        takers = _underloaded_nodes(table, below)
+        offered = _surplus_slots(table, above) if takers else deque()
+        unserved: set[int] = set()
+        for taker in takers:
+            if taker not in unserved and (
+                choices := _candidate_slots(table, taker, offered, above)
+            ):
+                best = min(choices, key=partial(company.cost, taker))
+                offered.extend(slot for slot in choices if slot != best)
+                company.take(taker, best)
+            else:
+                unserved.add(taker)
+
+
+def _underloaded_nodes(table: SlotTable, bounds: Sequence[int]) -> list[int]:
+    """The nodes below their bounds, repeated once per missing slot, most underloaded first."""
+    turns = sorted(
+        (load / table.fair_loads[node], node)
+        for node in range(table.nobody)
+        for load in range(table.loads[node], bounds[node])
+    )
+    return [node for _, node in turns]
+
+
+def _surplus_slots(table: SlotTable, bounds: Sequence[int]) -> deque[_ReplicaSlot]:
+    """The slots of the nodes above their bounds, shuffled in the same way on every node."""
+    slots = [
+        (partition, slot)
+        for partition, row in enumerate(table.rows)
+        for slot, node in enumerate(row)
+        if table.loads[node] > bounds[node]
+    ]
+    return deque(sorted(slots, key=lambda slot: hash64(b"%d %d" % slot)))
+
+
+def _candidate_slots(
+    table: SlotTable, taker: int, offered: deque[_ReplicaSlot], bounds: Sequence[int]
+) -> list[_ReplicaSlot]:
+    """Remove from `offered`, and return, the next few slots that `taker` may take."""
+    choices: list[_ReplicaSlot] = []
+    for _ in range(len(offered)):
+        partition, slot = where = offered.popleft()
+        holder = table.rows[partition][slot]
+        if table.loads[holder] > bounds[holder]:
+            (choices if table.may_take(taker, partition, holder) else offered).append(where)
+        if len(choices) == _CANDIDATE_SLOTS_MAX:
+            break
+    return choices
+
+
+class _PairCounts:
+    """Counts the partitions that each pair of nodes shares, and each node's replica positions."""
+
+    def __init__(self, table: SlotTable) -> None:
+        size = table.nobody + 1
+        self._table = table
+        self._shared_partitions = [[0] * size for _ in range(size)]
+        self._position_counts = [[0] * size for _ in range(table.k)]
+        for row in table.rows:
+            for slot, node in enumerate(row):
+                self._position_counts[slot][node] += 1
+                shared = self._shared_partitions[node]
+                for other in row:
+                    shared[other] += 1
+
+    def cost(self, taker: int, where: _ReplicaSlot) -> int:
+        """The cost of giving a slot to `taker`.
+
+        It is lower if `taker` rarely has this position in a replica list, and shares few partitions
+        with the other replicas.
+        """
+        partition, slot = where
+        row = self._table.rows[partition]
+        holder = row[slot]
+        at = self._position_counts[slot]
+        cost = at[taker] - (at[holder] if holder != self._table.nobody else 0)
+        shared = self._shared_partitions[taker]
+        for node in row:
+            if node not in (holder, self._table.nobody):
+                cost += shared[node]
+        return cost
+
+    def take(self, taker: int, where: _ReplicaSlot) -> None:
+        """Give the taker a slot, and update the counts."""
+        partition, slot = where
+        row = self._table.rows[partition]
+        holder = row[slot]
+        self._table.take(taker, partition, holder)
+        self._position_counts[slot][holder] -= 1
+        self._position_counts[slot][taker] += 1
+        for node in row:
+            if node != taker:
+                self._shared_partitions[node][taker] += 1
+                self._shared_partitions[taker][node] += 1
+                self._shared_partitions[node][holder] -= 1
+                self._shared_partitions[holder][node] -= 1

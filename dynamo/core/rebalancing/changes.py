@@ -1,0 +1,182 @@
+"""Plans an operator's membership changes together, so that no replica has to move twice."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Annotated
+
+import msgspec
+
+from dynamo.core.cluster.placement import WEIGHT_MAX, ZONE_CHARS_MAX, Placement, Seat, SeatState
+from dynamo.core.cluster.zones import sites_of
+from dynamo.core.ids import NodeId
+from dynamo.core.quorums.quorum import majority
+from dynamo.core.rebalancing import transitions
+from dynamo.core.rebalancing.move_progress import Survey
+from dynamo.core.rebalancing.next_placement import crowds_a_machine, with_enough_staying
+from dynamo.core.rebalancing.report import loads_of, without_live_copy
+from dynamo.errors import BadRequest
+
+
+class Changes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The changes to plan. An empty request rebalances the partitions among the members.
+
+    Attributes:
+        join: nodes that wait, to be taken in.
+        leave: members that hand over what they hold, and end.
+        replace: by member, the node that takes over its partitions. The member leaves if it
+            answers, and is dead otherwise.
+        dead: members that will not return.
+        weight: new shares of the load, relative to others; 0 makes a gateway.
+        zone: new zones, each for all nodes of that node's machine.
+        accept_loss: the number of partitions in which keys have all their replicas on dead members.
+    """
+
+    join: Sequence[NodeId] = ()
+    leave: Sequence[NodeId] = ()
+    replace: Mapping[NodeId, NodeId] = msgspec.field(default_factory=dict)
+    dead: Sequence[NodeId] = ()
+    weight: Mapping[NodeId, int] = msgspec.field(default_factory=dict)
+    zone: Mapping[NodeId, str] = msgspec.field(default_factory=dict)
+    accept_loss: Annotated[int, msgspec.Meta(ge=0)] = 0
+
+
+class Commit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The request to begin a plan."""
+
+    plan: str
+
+
+def planned_placement(changes: Changes, survey: Survey) -> Placement:
+    """The next placement, in which these changes begin.
+
+    Raises:
+        BadRequest: they cannot be done, or would cost data.
+    """
+    placement = survey.placement
+    _check_names(changes, survey)
+    check_can_decide(survey)
+    dead = {*changes.dead, *changes.replace} - survey.progress_by_node.keys()
+    if placement.targets and not dead:
+        raise BadRequest(
+            f"{len(placement.targets)} partitions still move: wait for them, or give up that move"
+        )
+    members = _members_after(changes, survey, dead)
+    wanted = transitions.with_successors(placement.wanted, changes.replace)
+    if _only_replaces(changes, placement, members) and not crowds_a_machine(wanted, members):
+        after = transitions.begin_moves(placement, members, wanted)
+    else:
+        after = transitions.begin_rebalance(placement, members, changes.replace)
+    if dead:
+        _check_loss(after, survey, changes.accept_loss)
+    _check_free_space(after, survey)
+    return after
+
+
+def check_can_decide(survey: Survey) -> None:
+    """Check that enough voters answer to agree on the next placement now.
+
+    Raises:
+        BadRequest: too few answer, or the first placement is not agreed yet.
+    """
+    voters = survey.placement.voters
+    if not survey.can_decide:
+        silent = sorted(voters - survey.progress_by_node.keys() - survey.removed)
+        wiped = sorted(node for node, remembers in survey.remembers_votes.items() if not remembers)
+        besides = f" besides {', '.join(wiped)}, whose votes were lost with a disk" if wiped else ""
+        raise BadRequest(
+            f"a change needs the votes of {majority(len(voters))} of {len(voters)} members, and"
+            f" {sum(survey.remembers_votes.values())} answer{besides}. Start {', '.join(silent)},"
+            " or use `dynamo remove` on those that will never run again"
+        )
+    if survey.placement.is_of_tokens:
+        raise BadRequest("the members are still agreeing on their first placement: try again")
+
+
+def _check_names(changes: Changes, survey: Survey) -> None:
+    if same := [old for old, new in changes.replace.items() if old == new]:
+        raise BadRequest(
+            f"{same[0]:.64} needs no plan to replace itself: start it with an empty data directory"
+        )
+    coming = [*changes.join, *changes.replace.values()]
+    going = [*changes.leave, *changes.dead, *changes.replace]
+    if twice := [node for node, count in Counter(coming + going).items() if count > 1]:
+        raise BadRequest(f"{twice[0]:.64} is named twice")
+    for node in coming:
+        if node not in survey.progress_by_node or not survey.progress_by_node[node].seat.voter:
+            raise BadRequest(f"{node:.64} does not answer: start it with this cluster's seeds")
+        if survey.progress_by_node[node].awaits_level and node not in survey.placement.nodes:
+            raise BadRequest(f"{node} {survey.progress_by_node[node].obstacle}")
+    members = survey.members
+    for node in (*going, *changes.weight, *changes.zone):
+        if node not in coming and (node not in members or members[node].state is SeatState.GONE):
+            raise BadRequest(f"{node:.64} is not a member")
+    for node in changes.leave:
+        if node not in survey.progress_by_node:
+            raise BadRequest(f"{node} does not answer: start it, or declare it dead")
+    for node in changes.dead:
+        if node in survey.progress_by_node:
+            raise BadRequest(f"{node} is up: let it leave, so that it hands over what it holds")
+
+
+def _members_after(changes: Changes, survey: Survey, dead: set[NodeId]) -> dict[NodeId, Seat]:
+    members, n = survey.members, survey.placement.n_max
+    for node in (*changes.join, *changes.replace.values()):
+        members[node] = members.get(node, survey.progress_by_node[node].seat)._replace(
+            state=SeatState.STAYS
+        )
+    for node in (*changes.leave, *changes.dead, *changes.replace):
+        state = SeatState.GONE if node in dead else SeatState.LEAVES
+        members[node] = members[node]._replace(state=state)
+    for node, weight in changes.weight.items():
+        if not 0 <= weight <= WEIGHT_MAX:
+            raise BadRequest(f"the weight of {node} must be 0 to {WEIGHT_MAX}, got {weight!s:.20}")
+        members[node] = members[node]._replace(weight=weight)
+    sites = sites_of(members)
+    for node, zone in changes.zone.items():
+        if len(zone) > ZONE_CHARS_MAX:
+            raise BadRequest(f"a zone has at most {ZONE_CHARS_MAX} characters, got {len(zone)}")
+        for mate in [other for other in members if sites[other] == sites[node]]:
+            if changes.zone.get(mate, zone) != zone:
+                raise BadRequest(f"{node} and {mate} are on one machine, so they need one zone")
+            members[mate] = members[mate]._replace(zone=zone)
+    if dead and not changes.leave:
+        members = with_enough_staying(members, survey.placement)
+    left = sum(seat.takes_partitions for seat in members.values())
+    if left < min(n, len(survey.placement.staying)):
+        or_else = ". A node that lost its disk needs no plan: start it empty" if dead else ""
+        raise BadRequest(
+            f"buckets with n_val {n} need {n} members, and {left} would be left: add nodes, or"
+            f" lower n_val first{or_else}"
+        )
+    return members
+
+
+def _only_replaces(changes: Changes, placement: Placement, members: Mapping[NodeId, Seat]) -> bool:
+    """Whether nodes are only replaced by new ones of equal weight and zone. Nothing else moves."""
+    if changes.join or changes.leave or changes.dead or changes.weight or changes.zone:
+        return False
+    return bool(changes.replace) and all(
+        new not in placement.nodes
+        and old in placement.staying
+        and (members[new].weight, members[new].zone) == (members[old].weight, members[old].zone)
+        for old, new in changes.replace.items()
+    )
+
+
+def _check_loss(after: Placement, survey: Survey, accepted: int) -> None:
+    lost = without_live_copy(after, survey.progress_by_node)
+    if lost and lost != accepted:
+        raise BadRequest(
+            f"in {lost} partitions, keys with n_val {after.n_min} have all their replicas on dead"
+            " members or lost disks. Start one of the dead, or give the keys up with"
+            f" --accept-loss {lost}"
+        )
+
+
+def _check_free_space(after: Placement, survey: Survey) -> None:
+    for load in loads_of(after, survey.progress_by_node):
+        if load.room_bytes is not None and load.incoming_bytes > load.room_bytes:
+            raise BadRequest(
+                f"{load.node} needs about {load.incoming_bytes:,} bytes of free space,"
+                f" and has {load.room_bytes:,}"
+            )

@@ -1,0 +1,251 @@
+"""The nodes' latest progress reports, and what they imply for the next placement."""
+
+import math
+from collections import Counter
+from collections.abc import Mapping, Set
+from dataclasses import dataclass, fields
+from statistics import median_low
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+
+from dynamo.core.cluster.placement import COUNTED, Placement, Seat, SeatState
+from dynamo.core.cluster.zones import sites_of
+from dynamo.core.ids import NodeId
+from dynamo.core.rebalancing.balance import fair_loads
+from dynamo.core.rebalancing.paxos import is_quorum
+from dynamo.errors import CodecError
+
+OBSTACLE_CHARS_MAX: Final = 200
+
+
+class ChunkProgress(NamedTuple):
+    """One node's progress in copying the chunks of large collections before a partition moves.
+
+    See `node/extensions/chunks/precopier.py`.
+
+    Attributes:
+        held: the partitions in which the node stores chunks.
+        sent: the partitions in `held` that wait to move, and whose new replicas already have the
+            chunks.
+    """
+
+    held: Annotated[frozenset[int], COUNTED] = frozenset()
+    sent: Annotated[frozenset[int], COUNTED] = frozenset()
+
+
+NO_CHUNKS: Final = ChunkProgress()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MoveProgress:
+    """One node's report on its part in moving partitions.
+
+    Attributes:
+        epoch: the epoch of the placement that it uses; 0 if it has none.
+        seat: the placement entry that it would get as a new member.
+        awaits_level: its settings need a higher feature level than the cluster has, so `seat` omits
+            them for now.
+        born_ms: when its cluster was founded; None if it has no placement.
+        copied: the moving partitions that it has fully copied from their old replicas.
+        chunks: its progress in copying the chunks of large collections. Releases up to 0.4.0 ignore
+            it.
+        copy_s: the time that it takes to copy one partition; 0.0 if it has not copied any.
+        copy_bytes_per_s: its copy rate in its last large partition move; 0 if there was none.
+            Release 0.1.0 ignores it.
+        obstacle: why its part in a cluster change last failed, as a phrase to print after the
+            node's name; or "".
+        failing: the members that it cannot reach, or from which its last attempt to copy failed.
+        is_empty: it is leaving the cluster, holds no data, and accepts no more.
+        is_undecided: it has accepted a proposed placement, and has not heard whether it was chosen.
+        refills: it lost its disk, and may not have all its data back.
+        facts: the hash of all gossiped cluster metadata that it knows.
+        held_bytes: the size of its data.
+        room_bytes: how much more fits on its disk.
+    """
+
+    epoch: int
+    seat: Seat
+    awaits_level: bool = False
+    born_ms: int | None = None
+    copied: Annotated[frozenset[int], COUNTED] = frozenset()
+    chunks: ChunkProgress = NO_CHUNKS
+    copy_s: Annotated[float, msgspec.Meta(ge=0, le=1e9)] = 0.0
+    copy_bytes_per_s: Annotated[int, msgspec.Meta(ge=0)] = 0
+    obstacle: Annotated[str, msgspec.Meta(max_length=OBSTACLE_CHARS_MAX)] = ""
+    failing: Annotated[frozenset[NodeId], COUNTED] = frozenset()
+    is_empty: bool = False
+    is_undecided: bool = False
+    refills: bool = False
+    facts: bytes = b""
+    held_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
+    room_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
+
+
+def encode_progress(progress: MoveProgress) -> bytes:
+    """A node's progress in msgpack."""
+    told = {field.name: getattr(progress, field.name) for field in fields(progress)}
+    told |= {"seat": progress.seat.packed(), "failing": sorted(progress.failing)}
+    return msgspec.msgpack.encode(told)
+
+
+def decode_progress(data: bytes) -> MoveProgress:
+    """The inverse of `encode_progress`.
+
+    Raises:
+        CodecError: malformed.
+    """
+    try:
+        return msgspec.msgpack.decode(data, type=MoveProgress)
+    except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
+        raise CodecError(f"not a node's progress: {error}") from error
+
+
+def copy_bytes(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:
+    """Estimate the size of one partition replica.
+
+    This takes the median over the nodes, since some may hold leftover data or have lost a disk.
+    """
+    now = Counter(node for nodes in placement.replicas for node in nodes if node in told)
+    return median_low([told[node].held_bytes // copies for node, copies in now.items()] or [0])
+
+
+def measured_bytes_per_s(told: Mapping[NodeId, MoveProgress]) -> int:
+    """The median copy rate of the nodes that have measured theirs; 0 if none has."""
+    return median_low([*filter(None, (said.copy_bytes_per_s for said in told.values()))] or [0])
+
+
+def sources_of(placement: Placement, partition: int) -> list[NodeId]:
+    """The live nodes that may have the last copy of an acknowledged write of a moving partition.
+
+    These are its old replicas. But while `n_val` rises, a write has most of its copies elsewhere,
+    and may outlive all old replicas that had it. The placement does not record earlier targets, so
+    any node may then have the write.
+    """
+    nodes = placement.replicas[partition]
+    if partition in placement.resizing and not placement.gone.isdisjoint(nodes):
+        nodes = (*nodes, *sorted(placement.nodes.difference(nodes)))
+    return [node for node in nodes if node not in placement.gone]
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The move progress that all reachable nodes have reported, with the current placement.
+
+    Attributes:
+        placement: the current placement.
+        progress_by_node: each node's report, including nodes that are not members yet.
+        removed: the members that will not return.
+    """
+
+    placement: Placement
+    progress_by_node: Mapping[NodeId, MoveProgress]
+    removed: Set[NodeId] = frozenset()
+
+    @property
+    def members(self) -> dict[NodeId, Seat]:
+        """The members' placement entries, updated from their progress reports."""
+        placement, members = self.placement, {}
+        for node, seat in placement.members.items():
+            if seat.state is SeatState.GONE and node not in placement.nodes:
+                continue
+            said = self.progress_by_node.get(node)
+            if node in self.removed or (said and said.is_empty and said.epoch == placement.epoch):
+                members[node] = seat._replace(state=SeatState.GONE)
+            elif said and said.seat.voter and said.epoch == placement.epoch:
+                # Record a new disk id only from a node at the current epoch, which has therefore
+                # seen that the placement lists its old disk.
+                machine = seat.machine if said.awaits_level else said.seat.machine
+                members[node] = seat._replace(voter=said.seat.voter, machine=machine)
+            else:
+                members[node] = seat
+        return members
+
+    @property
+    def non_members(self) -> dict[NodeId, Seat]:
+        """The nodes that are not members yet, with the placement entries that they ask for."""
+        return {
+            node: said.seat
+            for node, said in self.progress_by_node.items()
+            if node not in self.placement.members and said.seat.voter
+        }
+
+    @property
+    def arriving_nodes(self) -> dict[NodeId, Seat]:
+        """The new nodes that are admitted without an operator's command."""
+        too_small = self.too_small
+        return {node: seat for node, seat in self._applicants.items() if node not in too_small}
+
+    @property
+    def too_small(self) -> dict[NodeId, int]:
+        """The new nodes that lack the free space to be admitted, with the bytes that each needs."""
+        placement, found = self.placement, dict[NodeId, int]()
+        applicants = {
+            node: seat for node, seat in self._applicants.items() if seat.takes_partitions
+        }
+        staying = {n: seat for n, seat in self.members.items() if seat.takes_partitions}
+        while applicants:  # rejecting one applicant enlarges the loads of the others
+            each_bytes = copy_bytes(placement, self.progress_by_node)
+            loads = _fair_copies(placement, staying | applicants)
+            needed = {node: math.ceil(loads[node]) * each_bytes for node in applicants}
+            short = [
+                node for node in applicants if needed[node] > self.progress_by_node[node].room_bytes
+            ]
+            if not short:
+                break
+            found |= {node: needed[node] for node in short}
+            applicants = {node: seat for node, seat in applicants.items() if node not in found}
+        return found
+
+    @property
+    def _applicants(self) -> dict[NodeId, Seat]:
+        return {n: seat for n, seat in self.non_members.items() if seat.state is SeatState.STAYS}
+
+    @property
+    def is_unanimous(self) -> bool:
+        """Whether gossip has converged, so no node has newer bucket properties or ring tokens."""
+        return len({said.facts for said in self.progress_by_node.values()}) == 1
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether a node has accepted a next placement without learning if it was decided."""
+        epoch = self.placement.epoch
+        return any(
+            said.is_undecided and said.epoch == epoch for said in self.progress_by_node.values()
+        )
+
+    @property
+    def remembers_votes(self) -> dict[NodeId, bool]:
+        """For each voter that has answered, whether it still has the disk with its votes."""
+        return {
+            node: self.placement.remembers_votes(node, self.progress_by_node[node].seat.voter)
+            for node in self.placement.voters & self.progress_by_node.keys()
+        }
+
+    @property
+    def can_decide(self) -> bool:
+        """Whether enough voters have answered to decide the next placement."""
+        return is_quorum(self.remembers_votes, self.placement.voters, self.removed)
+
+    def behind(self, partition: int) -> list[NodeId]:
+        """The new replicas of a moving partition that are not known to have all of it."""
+        placement = self.placement
+        return [
+            node
+            for node in placement.targets[partition]
+            if (said := self.progress_by_node.get(node)) is None
+            or partition not in said.copied
+            or not placement.changed[partition] <= said.epoch <= placement.epoch
+        ]
+
+
+def _fair_copies(placement: Placement, seats: Mapping[NodeId, Seat]) -> dict[NodeId, float]:
+    """Estimate how many partitions each node would hold, much faster than `assign_partitions`."""
+    sites = sites_of(seats)
+    loads = fair_loads(
+        [seats[node].weight for node in sites],
+        [*sites.values()],
+        len(placement.replicas),
+        min(placement.n_max, len(seats)),
+    )
+    return dict(zip(sites, loads, strict=True))

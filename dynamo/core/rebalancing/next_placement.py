@@ -1,0 +1,129 @@
+"""The next placement that a cluster needs without an operator asking for it."""
+
+from collections.abc import Collection, Iterable, Mapping
+
+from dynamo.core.cluster.placement import Placement, Replicas, Seat, SeatState
+from dynamo.core.cluster.replica_counts import NVals, counts_during_resize
+from dynamo.core.cluster.zones import sites_of
+from dynamo.core.ids import NodeId
+from dynamo.core.rebalancing import transitions
+from dynamo.core.rebalancing.move_progress import Survey
+from dynamo.core.rebalancing.waves import WAVE_BYTES_MAX, in_waves
+
+
+def due_placement(
+    survey: Survey,
+    n_vals: NVals,
+    *,
+    may_admit: bool,
+    may_switch_some: bool,
+    overdue: Collection[NodeId] = (),
+    wave_bytes_max: int = WAVE_BYTES_MAX,
+) -> Placement | None:
+    """The next placement; None if the current one is right.
+
+    Args:
+        survey: the cluster now.
+        n_vals: the numbers of replicas that the properties ask for.
+        may_admit: whether to admit new nodes now, rather than wait for more to arrive.
+        may_switch_some: whether to start an epoch when only some moving partitions are copied.
+        overdue: joiners that have been away for too long.
+        wave_bytes_max: the most data that one node has to copy in one wave.
+    """
+    placement = survey.placement
+    after = _next_placement(
+        survey, n_vals, overdue, may_admit=may_admit, may_switch_some=may_switch_some
+    )
+    if after is not None:
+        return in_waves(after, survey, wave_bytes_max)
+    if placement.queued and (may_switch_some or not placement.joint):
+        after = in_waves(
+            transitions.with_members(placement, placement.members), survey, wave_bytes_max
+        )
+        if after.queued != placement.queued:
+            return after
+    return None
+
+
+def _next_placement(
+    survey: Survey,
+    n_vals: NVals,
+    overdue: Collection[NodeId],
+    *,
+    may_admit: bool,
+    may_switch_some: bool,
+) -> Placement | None:
+    placement, members = survey.placement, survey.members
+    if placement.is_of_tokens:
+        return (
+            transitions.record_token_placement(placement, members, n_vals.now)
+            if survey.is_unanimous
+            else None
+        )
+
+    for node in overdue:
+        if members[node].state is SeatState.STAYS:
+            members[node] = members[node]._replace(state=SeatState.WAITS)
+    joining = survey.arriving_nodes if may_admit else {}
+    members |= joining
+    if _staying_nodes(joining) or _is_misassigned(placement, members):
+        return transitions.begin_rebalance(placement, with_enough_staying(members, placement))
+
+    copied = [partition for partition in placement.joint if not survey.behind(partition)]
+    if copied and (may_switch_some or len(copied) == len(placement.joint)):
+        return transitions.finish_moves(placement, members, copied)
+
+    if survey.is_unanimous and not placement.resizing and lacks_counts(placement, n_vals):
+        return transitions.begin_resize(
+            placement, members, counts_during_resize(placement.counts, n_vals)
+        )
+
+    # Finish an abandoned proposal now, so that it cannot take effect at the next change.
+    if members != placement.members or survey.is_undecided:
+        return transitions.with_members(placement, members)
+    return None
+
+
+def lacks_counts(placement: Placement, n_vals: NVals) -> bool:
+    """Whether the placement lacks a new bucket type, or has an outdated `n_val` for a bucket."""
+    return not n_vals.initial.keys() <= placement.counts.keys() or any(
+        count.n != count.former for count in counts_during_resize(placement.counts, n_vals).values()
+    )
+
+
+def with_enough_staying(members: dict[NodeId, Seat], placement: Placement) -> dict[NodeId, Seat]:
+    """The members, with departures cancelled if too few nodes would remain for all replicas."""
+    if len(_staying_nodes(members)) >= placement.n_max:
+        return members
+    needed = {**members}
+    for node, seat in members.items():
+        weight = seat.weight or int(node in placement.voters)
+        if weight and seat.state in (SeatState.STAYS, SeatState.LEAVES):
+            needed[node] = seat._replace(state=SeatState.STAYS, weight=weight)
+    return needed
+
+
+def crowds_a_machine(replicas: Iterable[Replicas], members: Mapping[NodeId, Seat]) -> bool:
+    """Whether a machine gets a second replica of a partition before each machine has one."""
+    sites = sites_of({node: seat for node, seat in members.items() if seat.takes_partitions})
+    machines = len({*sites.values()})
+    return machines < len(sites) and any(
+        len({*map(sites.get, nodes[:machines])}) < len(nodes[:machines]) for nodes in replicas
+    )
+
+
+def _is_misassigned(placement: Placement, members: dict[NodeId, Seat]) -> bool:
+    """Whether a rebalance is needed.
+
+    That is so if a partition is assigned to a node that should hold none, or to too few nodes or
+    machines.
+    """
+    staying = _staying_nodes(members)
+    copies = min(placement.n_max, len(staying))
+    return crowds_a_machine(placement.wanted, members) or any(
+        len(nodes) < copies or not staying.issuperset(nodes) for nodes in placement.wanted
+    )
+
+
+def _staying_nodes(members: dict[NodeId, Seat]) -> set[NodeId]:
+    return {node for node, seat in members.items() if seat.takes_partitions}

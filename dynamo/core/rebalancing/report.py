@@ -1,0 +1,348 @@
+"""What a change would do and how far a move is, for an operator to read.
+
+A *copy* is one replica of one partition: 256 partitions with N=3 are 768 copies. Sizes are
+estimates that assume all copies to be equally large.
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Set
+from dataclasses import replace
+from typing import Final, Literal
+
+import msgspec
+
+from dynamo.core.cluster.placement import Placement, SeatState
+from dynamo.core.cluster.zones import FailureDomains
+from dynamo.core.ids import NodeId
+from dynamo.core.rebalancing.move_progress import (
+    MoveProgress,
+    Survey,
+    copy_bytes,
+    measured_bytes_per_s,
+    sources_of,
+)
+
+ASSUMED_BYTES_PER_S: Final = 5_000_000
+"""The copy rate per node that a preview assumes until a node has measured its own."""
+
+State = Literal["waiting", "joining", "member", "leaving", "dead"]
+
+_STATES: Final[Mapping[SeatState, State]] = {
+    SeatState.STAYS: "member",
+    SeatState.WAITS: "waiting",
+    SeatState.LEAVES: "leaving",
+    SeatState.GONE: "dead",
+}
+
+
+class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
+    """A member's share of the data, now and after the move. Sizes it did not report are null.
+
+    `last_copies` counts the partitions in which some keys are lost if this member is removed.
+    `refills` says that it lost its disk, and may not have all its data back.
+    """
+
+    node: NodeId
+    zone: str
+    machine: str = ""
+    weight: int
+    state: State
+    copies_now: int
+    copies_then: int
+    bytes_now: int | None
+    bytes_then: int
+    incoming_bytes: int
+    room_bytes: int | None
+    last_copies: int = 0
+    refills: bool = False
+
+
+class Move(msgspec.Struct, frozen=True, kw_only=True):
+    """A moving partition: who loses it, who gains it, and the fraction of its nodes that is done.
+
+    If it is `queued`, it waits for a later wave.
+    """
+
+    partition: int
+    from_: list[NodeId] = msgspec.field(name="from")
+    to: list[NodeId]
+    done: float
+    queued: bool = False
+
+
+class Wait(msgspec.Struct, frozen=True, kw_only=True):
+    """A node that blocks a move, and why. `partitions` is 0 if it blocks another step instead."""
+
+    node: NodeId
+    partitions: int
+    reason: str
+
+
+class Majority(msgspec.Struct, frozen=True, kw_only=True):
+    """How many voters are needed to decide the next placement, and how many can be reached."""
+
+    needed: int
+    reached: int
+
+
+class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """How far the current move is. `copies_moving` are left to make, `copies_done` are made.
+
+    `waiting` are nodes that are not taken in yet. `zones_shared` are partitions with two replicas
+    in one zone although another zone has none. `resize_due` says that the placement has yet to
+    follow a changed `n_val` or a new bucket type. `notes` are those of a plan.
+    """
+
+    epoch: int
+    copies: int
+    copies_moving: int
+    copies_done: int
+    bytes_left: int
+    left_s: float | None
+    waiting: list[NodeId]
+    waits: list[Wait]
+    majority: Majority
+    zones_shared: list[int]
+    moves: list[Move]
+    nodes: list[NodeShare]
+    resize_due: bool = False
+    notes: list[str] = []
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether no partition is moving, and no change of members or `n_val` is pending."""
+        all_stay = all(node.state in ("member", "waiting") for node in self.nodes)
+        return all_stay and not self.moves and not self.resize_due
+
+
+class Preview(msgspec.Struct, frozen=True, kw_only=True):
+    """The expected effect of a planned membership change: the data to move, and the duration.
+
+    `risks` says in sentences what is less safe, or what the plan waits for. `notes` says where it
+    brings less than one may expect. If `is_pace_measured`, `assumed_bytes_per_s` is the pace of
+    earlier moves of this cluster.
+    """
+
+    plan: str
+    copies: int
+    copies_moving: int
+    moving_bytes: int
+    duration_s: float
+    assumed_bytes_per_s: int
+    risks: list[str]
+    notes: list[str] = []
+    nodes: list[NodeShare]
+    is_pace_measured: bool = False
+
+
+def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
+    """How far the current move is."""
+    placement, told = survey.placement, survey.progress_by_node
+    behind = {partition: survey.behind(partition) for partition in sorted(placement.targets)}
+    left = Counter(node for p in behind for node in placement.newcomers(p) if node in behind[p])
+    waits = _waits(survey, behind)
+    each_bytes, pace = copy_bytes(placement, told), measured_bytes_per_s(told)
+    # The time per copy in earlier moves, used until a node has finished its first copy.
+    earlier_s = each_bytes / pace if pace else 0.0
+    paces_s = {node: (told[node].copy_s or earlier_s) if node in told else 0.0 for node in left}
+    is_steady = left and not any(wait.partitions for wait in waits) and all(paces_s.values())
+    reached, majority = len(placement.voters & told.keys()), len(placement.voters) // 2 + 1
+    paused = [node for node, seat in placement.members.items() if seat.state is SeatState.WAITS]
+    return MoveStatus(
+        epoch=placement.epoch,
+        copies=sum(map(len, placement.wanted)),
+        copies_moving=left.total(),
+        copies_done=placement.copies_done + _incoming_counts(placement).total() - left.total(),
+        bytes_left=left.total() * each_bytes,
+        left_s=round(max(left[node] * paces_s[node] for node in left), 1) if is_steady else None,
+        waiting=sorted([*survey.non_members, *paused]),
+        waits=waits,
+        majority=Majority(
+            needed=min(majority, reached) if survey.can_decide else max(majority, reached + 1),
+            reached=reached,
+        ),
+        zones_shared=_zones_shared(placement),
+        moves=[
+            _describe_move(placement, partition, len(nodes)) for partition, nodes in behind.items()
+        ],
+        nodes=_expected_loads(survey),
+        resize_due=resize_due,
+        notes=_notes(placement),
+    )
+
+
+def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress]) -> Preview:
+    """The preview of a plan whose resulting placement is `after`."""
+    incoming, each_bytes = _incoming_counts(after), copy_bytes(after, told)
+    measured = measured_bytes_per_s(told)
+    bytes_per_s = measured or ASSUMED_BYTES_PER_S
+    return Preview(
+        plan=plan,
+        copies=sum(map(len, after.wanted)),
+        copies_moving=incoming.total(),
+        moving_bytes=incoming.total() * each_bytes,
+        duration_s=round(max(incoming.values(), default=0) * each_bytes / bytes_per_s, 1),
+        assumed_bytes_per_s=bytes_per_s,
+        is_pace_measured=measured > 0,
+        risks=_risks(after, told),
+        notes=_notes(after),
+        nodes=loads_of(after, told),
+    )
+
+
+def loads_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[NodeShare]:
+    """Each member's copies and bytes, now and after the move."""
+    now = Counter(node for nodes in placement.replicas for node in nodes)
+    then = Counter(node for nodes in placement.wanted for node in nodes)
+    incoming, each_bytes = _incoming_counts(placement), copy_bytes(placement, told)
+    live = (nodes - placement.gone for nodes in _holders(placement, told))
+    last = Counter(node for nodes in live if len(nodes) == 1 for node in nodes)
+    return [
+        NodeShare(
+            node=node,
+            zone=placement.sites[node].zone,
+            machine=seat.machine,
+            weight=seat.weight,
+            state="joining" if node in placement.joiners else _STATES[seat.state],
+            copies_now=now[node],
+            copies_then=then[node],
+            bytes_now=told[node].held_bytes if node in told else None,
+            bytes_then=then[node] * each_bytes,
+            incoming_bytes=incoming[node] * each_bytes,
+            room_bytes=told[node].room_bytes if node in told else None,
+            last_copies=last[node],
+            refills=node in told and told[node].refills,
+        )
+        for node, seat in sorted(placement.members.items())
+        if seat.state is not SeatState.GONE or now[node]
+    ]
+
+
+def without_live_copy(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:
+    """The number of partitions in which only dead members are known to have some keys."""
+    return sum(bool(nodes) and nodes <= placement.gone for nodes in _holders(placement, told))
+
+
+def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[set[NodeId]]:
+    """Per partition, the nodes that hold its least replicated keys. Refilling nodes are omitted."""
+    refilling = {node for node, said in told.items() if said.refills}
+    return [
+        next((left for n in placement.n_vals_in_use if (left := {*nodes[:n]} - refilling)), set())
+        for nodes in placement.replicas
+    ]
+
+
+def _expected_loads(survey: Survey) -> list[NodeShare]:
+    """`loads_of`, including the arrivals and removals that are not in the placement yet."""
+    arriving, members = survey.arriving_nodes, {**survey.placement.members}
+    for node in members.keys() & survey.removed:
+        members[node] = members[node]._replace(state=SeatState.GONE)
+    return [
+        msgspec.structs.replace(load, state="joining") if load.node in arriving else load
+        for load in loads_of(
+            replace(survey.placement, members=members | arriving), survey.progress_by_node
+        )
+    ]
+
+
+def _incoming_counts(placement: Placement) -> Counter[NodeId]:
+    return Counter(node for p in placement.targets for node in placement.newcomers(p))
+
+
+def _describe_move(placement: Placement, partition: int, behind: int) -> Move:
+    new = placement.targets[partition]
+    return Move(
+        partition=partition,
+        from_=[node for node in placement.replicas[partition] if node not in new],
+        to=placement.newcomers(partition),
+        done=round(1 - behind / len(new), 2),
+        queued=partition in placement.queued,
+    )
+
+
+def _waits(survey: Survey, behind: Mapping[int, list[NodeId]]) -> list[Wait]:
+    held_up, reasons = Counter[NodeId](), dict[NodeId, str]()
+    for partition, nodes in behind.items():
+        if nodes:
+            found = _obstacles(survey, partition, nodes)
+            held_up.update(found.keys())
+            reasons |= found
+    if not reasons:  # show the nodes' own errors only if no root cause was found above
+        reasons = {
+            node: said.obstacle for node, said in survey.progress_by_node.items() if said.obstacle
+        }
+    for node, needed_bytes in survey.too_small.items():
+        reasons[node] = (
+            f"needs about {needed_bytes:,} bytes of free space for its share, and has"
+            f" {survey.progress_by_node[node].room_bytes:,}: give it more, or a lower weight"
+        )
+    return [Wait(node=n, partitions=held_up[n], reason=why) for n, why in sorted(reasons.items())]
+
+
+def _obstacles(survey: Survey, partition: int, behind: list[NodeId]) -> dict[NodeId, str]:
+    """The nodes that hold up a partition, each with its reason."""
+    told, old = survey.progress_by_node, {*sources_of(survey.placement, partition)} - survey.removed
+    if silent := old.union(behind) - told.keys() - survey.removed:
+        return dict.fromkeys(silent, "does not answer")
+    found = {}
+    for node in told.keys() & behind:
+        if told[node].obstacle and partition not in survey.placement.queued:
+            found[node] = told[node].obstacle
+        elif failing := sorted(told[node].failing & old):
+            found[node] = told[node].obstacle or f"cannot reach {', '.join(failing)}"
+        elif told[node].epoch < survey.placement.epoch and not told[node].room_bytes:
+            found[node] = "has no free space to store the placement"
+    return found
+
+
+def _zones_shared(placement: Placement) -> list[int]:
+    sites = placement.sites
+    zones = len({sites[node].zone for node in placement.staying})
+    return [
+        partition
+        for partition, nodes in enumerate(placement.replicas)
+        if len({sites[node].zone for node in nodes}) < min(len(nodes), zones)
+    ]
+
+
+def _risks(after: Placement, told: Mapping[NodeId, MoveProgress]) -> list[str]:
+    risks = []
+    if dead := after.gone & after.voters:
+        names = ", ".join(sorted(dead))
+        thinned = sum(not dead.isdisjoint(nodes) for nodes in after.replicas)
+        risks.append(f"until the end, {thinned} partitions lack the copies of {names}")
+        risks.append(f"writes that only {names} had are lost, such as some with w=1")
+    if lost := without_live_copy(after, told):
+        risks.append(f"in {lost} partitions, the keys with n_val {after.n_min} are lost")
+    if silent := sorted(after.nodes - after.gone - told.keys()):
+        risks.append(f"no answer from {', '.join(silent)}: their partitions wait until they return")
+    machines = {after.sites[node] for node in after.staying}
+    if len(machines) < min(after.n_max, len(after.staying)):
+        risks.append(f"with fewer than {after.n_max} machines, some replicas share one")
+    zones = {machine.zone for machine in machines}
+    if 1 < len(zones) < after.n_max:
+        risks.append(f"with {len(zones)} zones, some of {after.n_max} replicas share one")
+    return risks
+
+
+def _notes(after: Placement) -> list[str]:
+    """A note if new nodes take no load from other zones or machines; otherwise empty."""
+    moves = after.targets.items()
+    givers = {node for p, new in moves for node in after.replicas[p] if node not in new}
+    for level in FailureDomains._fields:
+        domain_of = {node: getattr(after.sites[node], level) for node in after.staying}
+        domains = {*domain_of.values()}
+        joined = {domain_of[node] for node in after.joiners}
+        relieved = {domain_of[node] for node in givers & after.staying}
+        if len(domains) <= after.n_max and relieved and relieved <= joined < domains:
+            return [
+                f"the new nodes relieve only {_describe_domains(level, relieved)}:"
+                f" with {len(domains)}"
+                f" {level}s and n_val {after.n_max}, each holds all data. Add nodes to"
+                f" {_describe_domains(level, domains - joined)} too"
+            ]
+    return []
+
+
+def _describe_domains(level: str, domains: Set[str]) -> str:
+    return f"{level}{'s' * (len(domains) > 1)} {' and '.join(map(repr, sorted(domains)))}"

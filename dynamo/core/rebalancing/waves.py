@@ -1,0 +1,110 @@
+"""Splits a rebalancing into waves, so that few partitions are *joint*: on two replica sets.
+
+A joint partition costs its requests a further replica and a second quorum, however slowly it is
+copied. Its deleted keys are not collected, and a new replica that is down causes hints. So a
+partition is joint only while it is being copied, or will be soon. The others are *queued*: their
+new replicas are decided, but the old ones serve alone.
+
+A partition with large collections also stays queued until its new replicas have their chunks, since
+until then they could not acknowledge writes of these keys.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+from dynamo.core.cluster.placement import Placement
+from dynamo.core.ids import NodeId
+from dynamo.core.quorums.quorum import majority
+from dynamo.core.rebalancing.move_progress import MoveProgress, Survey, copy_bytes, sources_of
+
+WAVE_BYTES_MAX: Final = 128 * 2**20
+"""The most data that one node copies in one wave of a move.
+
+Each wave needs a new epoch, and copying this much takes longer than agreeing on one, even on an
+idle node.
+"""
+
+WAVE_COPIES_MIN: Final = 4
+"""The fewest partitions that a wave allows one node to copy.
+
+It is more than a node copies at once, so the node stays busy while finished copies wait for the
+next epoch.
+"""
+
+
+def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
+    """Queue the partition moves in `after` that exceed the current wave or must wait for chunks.
+
+    Partitions that cannot be copied now have a wave of their own, and hold up no others.
+
+    Args:
+        after: the placement that follows the survey's.
+        survey: the cluster now.
+        bytes_max: the most data that one node has to copy in one wave.
+    """
+    before = survey.placement
+    copies_max = max(
+        bytes_max // max(copy_bytes(before, survey.progress_by_node), 1), WAVE_COPIES_MIN
+    )
+    copies = Counter[tuple[NodeId, bool]]()
+    queued, changed = set(), [*after.changed]
+    for partition in sorted(after.targets, key=lambda p: (p not in before.joint, p)):
+        can_end = _can_finish_move(after, partition, survey.progress_by_node)
+        waves = [(node, can_end) for node in after.newcomers(partition)]
+        if _awaits_chunks(after, partition, survey):
+            queued.add(partition)
+            changed[partition] = (
+                after.epoch if partition in before.joint else before.changed[partition]
+            )
+        elif partition in before.joint:
+            copies.update(waves)
+        elif _is_urgent(after, partition) or all(copies[wave] < copies_max for wave in waves):
+            copies.update(waves)
+            changed[partition] = after.epoch
+        else:
+            queued.add(partition)
+            changed[partition] = before.changed[partition]
+    return replace(after, queued=frozenset(queued), changed=changed)
+
+
+def _can_finish_move(
+    placement: Placement, partition: int, told: Mapping[NodeId, MoveProgress]
+) -> bool:
+    """Whether a partition's move can finish now: each new replica reaches each old one."""
+    old = {*sources_of(placement, partition)}
+    return old <= told.keys() and all(
+        node in told and old.isdisjoint(told[node].failing) for node in placement.targets[partition]
+    )
+
+
+def _awaits_chunks(after: Placement, partition: int, survey: Survey) -> bool:
+    """Whether a partition's move should wait until its new replicas have its chunks."""
+    before, told = survey.placement, survey.progress_by_node
+    old, new = after.replicas[partition], after.targets[partition]
+    if partition in after.resizing or before.joint.get(partition) == new:
+        return False
+    # When a dead node is replaced, wait for the chunks only if that keeps writes working. It makes
+    # no difference if the live replicas are a majority of the new replica set too (writes work
+    # anyway), or are no majority of the old set (writes fail anyway).
+    live = sources_of(after, partition)
+    if len(live) < len(old) and (
+        len(live) < majority(len(old)) or len({*live} & {*new}) >= majority(len(new))
+    ):
+        return False
+    said = next((told[node] for node in live if node in told), None)
+    if said is None or partition not in said.chunks.held:
+        return False
+    is_current = said.epoch == before.epoch and before.targets.get(partition) == new
+    return not (is_current and partition in said.chunks.sent)
+
+
+def _is_urgent(placement: Placement, partition: int) -> bool:
+    """Whether the old replicas alone would give new writes fewer copies than they should have."""
+    old = placement.replicas[partition]
+    return (
+        partition in placement.resizing
+        or len(old) < len(placement.targets[partition])
+        or not placement.gone.isdisjoint(old)
+    )

@@ -1,0 +1,118 @@
+"""Derives from the nodes' reports which nodes are unreachable, and how many replicas are live."""
+
+import enum
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Set
+
+from msgspec import Struct
+from msgspec.structs import force_setattr
+
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.node_health import Situation, Vitals
+
+
+class Tone(enum.StrEnum):
+    """How urgent something is."""
+
+    BAD = "bad"
+    WARN = "warn"
+    OK = "ok"
+
+
+class Finding(Struct, frozen=True):
+    """One thing that an operator should know.
+
+    Attributes:
+        meaning: what it means, in a few words.
+        sentence: the observed facts, in one sentence.
+        can_wait: whether it can wait, and why.
+        presses: it cannot wait. This follows from `can_wait`, and the critical alert from this, so
+            what an operator reads and what wakes them cannot differ.
+    """
+
+    tone: Tone
+    meaning: str
+    sentence: str
+    can_wait: str
+    to_do: str
+    presses: bool = False
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "presses", bool(re.match(r"No\b", self.can_wait)))
+
+
+class Evidence:
+    """Figures derived from the nodes' health reports, which several health rules use.
+
+    Attributes:
+        vitals: the reports of the nodes that answered.
+        away: members that no answering node can reach.
+        refilling: members that lost their disk; their replicas do not count.
+        full: members without free space.
+        failing_fraction: the share of requests that fail at present.
+        hints: how many wait for each node.
+        live: for each `n_val`, the number of partitions by their number of live replicas.
+        fewest_replicas: the lowest number of live replicas that a key may have.
+        machines: the machine of each member.
+        fewest_machines: the lowest number of machines that the live replicas of a key are on.
+        unit: what fails as a whole: a "machine" if some nodes share one, else a "node".
+    """
+
+    def __init__(self, situation: Situation) -> None:
+        self.situation = situation
+        self.vitals = {one.node: one.vitals for one in situation.nodes if one.vitals is not None}
+        self.away = {
+            one.node
+            for one in situation.nodes
+            if one.opinion != "up"
+            and all(one.node in vitals.unreached for vitals in self.vitals.values())
+        }
+        self.refilling = self.nodes_where(lambda vitals: vitals.refills)
+        self.full = self.nodes_where(lambda vitals: vitals.is_full)
+        requests = self.total(lambda vitals: vitals.present.requests)
+        self.failing_fraction = self.total(lambda vitals: vitals.present.failed) / max(requests, 1)
+        self.hints = Counter[NodeId]()
+        for vitals in self.vitals.values():
+            self.hints.update({kept.target: kept.hints for kept in vitals.hints if kept.hints})
+        sound = {one.node for one in situation.nodes} - self.away - self.refilling
+        self.live = {n: Counter[int]() for n in situation.replica_sets}
+        for n, sets in situation.replica_sets.items():
+            for nodes, partitions in sets.items():
+                self.live[n][min(len(nodes & sound), n)] += partitions
+        self.fewest_replicas = min(min(live) for live in self.live.values())
+        self.machines = {one.node: one.machine or one.node for one in situation.nodes}
+        self.unit = "node" if len({*self.machines.values()}) == len(self.machines) else "machine"
+        self.fewest_machines = min(
+            min(len({self.machines[node] for node in nodes & sound}), n)
+            for n, sets in situation.replica_sets.items()
+            for nodes in sets
+        )
+
+    def as_machines(self, nodes: Set[NodeId]) -> list[str]:
+        """Names for `nodes` in a message.
+
+        If all nodes of a machine with several are included, they become one name, such as "machine
+        m1".
+        """
+        names: list[str] = []
+        for machine in {self.machines[node] for node in nodes}:
+            mates = {node for node, other in self.machines.items() if other == machine}
+            names += [f"machine {machine}"] if len(mates) > 1 and mates <= nodes else mates & nodes
+        return names
+
+    def nodes_where(self, holds: Callable[[Vitals], object]) -> set[NodeId]:
+        """The nodes whose vitals meet a condition."""
+        return {node for node, vitals in self.vitals.items() if holds(vitals)}
+
+    def nodes_named(self, names: Callable[[Vitals], Iterable[NodeId]]) -> set[NodeId]:
+        """All nodes that appear in a field of any node's report; `names` reads that field."""
+        return {node for vitals in self.vitals.values() for node in names(vitals)}
+
+    def total(self, count: Callable[[Vitals], int]) -> int:
+        """The sum of `count` over the reports of the nodes that answered."""
+        return sum(map(count, self.vitals.values()))
+
+    def nodes_in_state(self, state: str) -> set[NodeId]:
+        """The reachable nodes that are in `state`, such as "joining"."""
+        return {one.node for one in self.situation.nodes if one.state == state} - self.away

@@ -1,0 +1,1 @@
+"""The versions of a key: siblings, vector clocks, their actors, and conditions on them."""

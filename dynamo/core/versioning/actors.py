@@ -1,0 +1,117 @@
+"""The actor that mints this process's dots.
+
+Two rules keep dots safe. A dot never names two writes. And no dot is minted from a state that lacks
+an earlier dot of the same actor: a clock has one counter per actor, which means "seen up to here",
+so the later dot would declare the earlier value gone (`core/versioning/siblings.py`; Riak lost data
+this way in the kv679 family of bugs).
+
+So a process that may have lost a key's state takes a new random actor, and so does every new
+process. Actors are never written down: after a lost log tail, a wiped disk or a restored backup
+there is nothing to reuse, while a counter of starts on that disk would go back with it.
+
+An actor costs 20 bytes in the clock of each key that it writes, so there is a new one per loss, not
+per write.
+
+An actor has these eight bytes:
+
+    4  random
+    2  a checksum of those four and of its cluster, node and region
+    2  random; in a region, a checksum of the first six and the region's id
+
+The region checksum lets a coordinator distinguish the dots of other regions from those of its own
+(`node/extensions/updates/update.py`). The node checksum lets anyone who knows the members find an
+actor's node (`core/reports/dots.py`). Only reports do that: with M members, M in 65,536 actors
+match a member by chance (twice as many in a region), and are then shown without a node or, if they
+belong to no member, with a wrong one.
+
+The checksum is short because it takes the place of random bits. Two actors of one node are equal
+with a chance of 2^-48, or 2^-32 if they end in a region's checksum: once in a million nodes that
+take 100 actors each. Actors that are created to write just one key are far more numerous, and
+always have 48 random bits.
+
+A touch (a change of expiry, `core/objects/touches.py`) derives its actor id by adding a counter to
+its node's actor id. So its node can be found until that addition carries into the checksum bytes.
+The actors of imports and restores belong to no node.
+"""
+
+from collections.abc import Callable
+from hashlib import blake2s
+from typing import Final
+
+from dynamo.core.ids import ACTOR_BYTES, Actor
+from dynamo.core.versioning.siblings import Context
+
+_CHECKSUM_BYTES: Final = 2
+_RANDOM_PREFIX_BYTES: Final = 4
+
+
+def actor_of_node(drawn: bytes, owner: str, region: str) -> Actor:
+    """Make an actor from random bytes, with the checksum of `owner`, which is "cluster/node"."""
+    start = drawn[:_RANDOM_PREFIX_BYTES]
+    checksum = blake2s(start + f"{owner}/{region}".encode(), digest_size=_CHECKSUM_BYTES).digest()
+    return Actor(start + checksum + drawn[-_CHECKSUM_BYTES:])
+
+
+def actor_of_region(drawn: bytes, region: str) -> Actor:
+    """Make a region's actor from random bytes, by ending them in a checksum of the region's id."""
+    start = drawn[:-_CHECKSUM_BYTES]
+    return Actor(start + blake2s(start + region.encode(), digest_size=_CHECKSUM_BYTES).digest())
+
+
+class Minter:
+    """Mints dots for the current actor.
+
+    Attributes:
+        actor: the current actor.
+    """
+
+    def __init__(self, draw: Callable[[], bytes], owner: str = "") -> None:
+        """Create the first random actor id.
+
+        Args:
+            draw: returns `ACTOR_BYTES` random bytes.
+            owner: "cluster/node"; each actor gets a checksum of it, by which reports find its node.
+        """
+        self._owner = owner
+        self._draw_actor = draw
+        self.actor = Actor(b"")
+        self._minted_count = 0
+        self._region = ""
+        self.renew()
+
+    def enter_region(self, region: str) -> None:
+        """From now on, mint dots only with actors that are marked with this region id."""
+        if region != self._region:
+            self._region = region
+            self.renew()
+
+    def mint(self) -> tuple[Actor, int]:
+        """Count one write.
+
+        Returns the actor and its number of earlier dots, for `Siblings.write`.
+
+        A write that then fails leaves a harmless gap.
+        """
+        minted_count = self._minted_count
+        self._minted_count = minted_count + 1
+        return self.actor, minted_count
+
+    def has_minted(self, context: Context) -> bool:
+        """Whether the current actor's counter in `context` is one that it may have issued.
+
+        If not, a client forged the context. A write minted without a copy of the key could get a
+        dot that such a context covers, and count as replaced.
+        """
+        return context.get(self.actor, 0) <= self._minted_count
+
+    def renew(self) -> None:
+        """Draw a new actor. Needed when a state with dots of the current one may be lost."""
+        drawn = self.draw()
+        self.actor = actor_of_region(drawn, self._region) if self._region else drawn
+        self._minted_count = 0
+
+    def draw(self) -> Actor:
+        """Create an extra actor id for this node, as for writing a key that it has no copy of."""
+        drawn = self._draw_actor()
+        assert len(drawn) == ACTOR_BYTES, drawn
+        return actor_of_node(drawn, self._owner, self._region)

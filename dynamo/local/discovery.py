@@ -1,0 +1,83 @@
+"""Finds the running local clusters in a directory; `local/cluster_directory.py` creates them."""
+
+import fcntl
+import json
+import os
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from dynamo.errors import ConfigError
+from dynamo.local.admin_login import local_address
+from dynamo.settings.schema import NodeConfig
+from dynamo.settings.toml_files import load
+
+MARKER: Final = "dynamo-up.json"
+
+HISTORY: Final = "members.json"
+
+_UNREADABLE: Final = (OSError, ValueError, LookupError, TypeError, OverflowError)
+
+
+def running_clusters(under: Path = Path()) -> list[Path]:
+    """The directories of this user's running clusters: `under`, and those directly below it."""
+    with suppress(OSError):
+        found = [one for one in (under, *sorted(under.iterdir())) if _runs(one / MARKER)]
+        # A symbolic link to a cluster's directory does not count as a second cluster.
+        return [*{one.resolve(): one for one in found}.values()]
+    return []
+
+
+def running_cluster(under: Path = Path()) -> Path | None:
+    """The directory of the one running cluster (`running_clusters`); None if there is none.
+
+    Raises:
+        ConfigError: there are several.
+    """
+    found = running_clusters(under)
+    if len(found) > 1:
+        raise ConfigError(
+            f"several local clusters run here, in {', '.join(map(str, found))}: change into the"
+            " directory of one of them"
+        )
+    return found[0] if found else None
+
+
+def _runs(marker: Path) -> bool:
+    # Another user's files, as in /tmp, must not decide where requests and passwords go.
+    with suppress(*_UNREADABLE):
+        if marker.is_file() and marker.stat().st_uid == os.geteuid():
+            with marker.open("rb") as file:
+                # Check the process first: probing the lock could make a cluster that is just
+                # starting fail to get it.
+                os.kill(json.loads(file.read(256))["process"], 0)
+                try:
+                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                except BlockingIOError:
+                    return True
+    return False
+
+
+def node_urls(directory: Path) -> dict[str, str]:
+    """The URLs of a local cluster's nodes by name, in order, without removed nodes."""
+    removed, urls = set(), {}
+    with suppress(*_UNREADABLE):
+        removed = set(json.loads((directory / HISTORY).read_bytes())["removed"])
+    names = {path.parent.name for path in directory.glob("n*/node.toml")} - removed
+    for name in sorted(names, key=lambda name: (len(name), name)):
+        with suppress(ConfigError):
+            urls[name] = node_url(load(directory / name / "node.toml").node)
+    return urls
+
+
+def local_peers(urls: Collection[str]) -> dict[str, str]:
+    """The `node_urls` of the running cluster that has all of `urls`; empty if there is none."""
+    clusters = map(node_urls, running_clusters())
+    return next((nodes for nodes in clusters if {*urls} <= {*nodes.values()}), {})
+
+
+def node_url(config: NodeConfig) -> str:
+    """A local node's URL; https if it serves a certificate from the cluster's own CA."""
+    has_tls = config.certs_dir and not config.http_cert
+    return f"{'https' if has_tls else 'http'}://{local_address(config)}"

@@ -1,0 +1,291 @@
+"""Anti-entropy: compares this node's data with its peers', and repairs differences (Dynamo 4.7).
+
+At an interval, and immediately after a node returns or a partition move ends, this node compares
+its hash trees with those of the next peer that it shares partitions with (`comparison.py`). For
+each key that differs, both clocks are read, and each side is sent what it lacks. This finds
+everything that hints and read repair have missed, and restores keys whose records are damaged or
+lost. A node that is getting its missing data in bulk is left alone meanwhile
+(`stores/catch_up.py`).
+
+A state is sent in the same turn of the event loop in which it is read, and merged in the turn in
+which it arrives. Collecting deleted keys relies on this: no old state may be kept in memory.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Mapping, Sequence
+
+from dynamo.core.ids import NodeId
+from dynamo.core.versioning.siblings import DottedVersionVector
+from dynamo.errors import (
+    ChunksMissing,
+    CodecError,
+    Corrupted,
+    DynamoError,
+    Overloaded,
+    PeerError,
+    StorageError,
+)
+from dynamo.node.anti_entropy.comparison import ANY_N, Ask, Difference, TreeAnswers, TreeComparison
+from dynamo.node.calls import Send, call, checked, give, held_clock
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Job, Part
+from dynamo.node.stores.catch_up import QUIET_S
+from dynamo.node.stores.stores import Stores
+from dynamo.node.streaming.state_puller import StatePuller
+from dynamo.node.tasks import woken
+from dynamo.rpc.messages.anti_entropy import ListTreeKeys, ReadTrees, TreeDigests
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import ReplicaGet
+
+log = logging.getLogger(__name__)
+
+KEYS_AT_ONCE = 16
+"""Number of keys that are repaired at the same time."""
+
+KEYS_MAX = 10_000
+"""Maximum number of keys in one exchange. The rest is done after exchanges with the other peers."""
+
+EXCHANGE_S_MAX = 60.0
+"""Time limit for one exchange, so that the other peers get their turn even at the slowest pace."""
+
+
+class AntiEntropy(Part):
+    """Compares this node with its peers."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        send: Send,
+        is_serving: Callable[[], bool],
+        answers: TreeAnswers,
+        puller: StatePuller,
+    ) -> None:
+        self._view = view
+        self._trees = stores.trees
+        self._answers = answers
+        self._objects = stores.objects
+        self._puller = puller
+        self._send = send
+        self._pacer = ctx.pacer
+        self._counters = ctx.counters
+        self._rng = ctx.rng
+        self._is_serving = is_serving
+        self._interval_s = ctx.config.anti_entropy_interval_s
+        self._call_timeout_s = ctx.config.replica_timeout_s
+        self._wake = asyncio.Event()
+        self._reachable: set[NodeId] = set()
+        self._due: list[NodeId] = []
+        self._last_peer = NodeId("")
+        view.on_return.append(self._wake.set)
+        view.on_placement.append(self._on_placement)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"anti-entropy": self.step}
+
+    # -- when ------------------------------------------------------------------------------------
+
+    async def step(self) -> None:
+        """Exchange with the next peer. If no other is due, wait for the interval or an event."""
+        if self._answers.inflow.is_active:
+            self._reachable.clear()  # all peers are due afterwards
+            await asyncio.sleep(QUIET_S)
+            return
+        self._wake.clear()
+        self._add_returned()
+        if self._is_serving():
+            peer = self._next_peer()
+            if peer is not None and (await self.exchange(peer) or self._answers.inflow.is_active):
+                self._due.append(peer)
+        if not self._due or not self._is_serving():
+            await woken(self._wake, self._interval_s)
+
+    def _on_placement(self) -> None:
+        if self._view.placement.targets and self._reachable:
+            # A move changes the placement many times, and compares the moving partitions itself.
+            return
+        self._reachable.clear()
+        self._wake.set()
+
+    def _add_returned(self) -> None:
+        """Queue the peers that became reachable for an exchange; after a move, all peers."""
+        reachable = self._view.reachable & self._view.partners()
+        self._due += sorted(reachable - self._reachable - set(self._due))
+        self._reachable = reachable
+
+    def _next_peer(self) -> NodeId | None:
+        while self._due:
+            peer = self._due.pop(0)
+            if peer in self._view.reachable:
+                return peer
+        peers = sorted(self._view.reachable & self._view.partners())
+        later = [peer for peer in peers if peer > self._last_peer]
+        self._last_peer = next(iter(later or peers), self._view.me)
+        return self._last_peer if peers else None
+
+    # -- exchanges -------------------------------------------------------------------------------
+
+    async def exchange(self, peer: NodeId) -> bool:
+        """Compare with a peer, and repair differences on both sides.
+
+        Returns:
+            Whether some differences were left for another exchange.
+        """
+        try:
+            async with asyncio.timeout(EXCHANGE_S_MAX):
+                left = await self._exchange(peer)
+        except TimeoutError:
+            return True
+        except DynamoError as error:
+            self._counters.exchanges_failed += 1
+            log.info("an exchange ended early", extra={"peer": peer, "reason": str(error)})
+            return False
+        self._counters.exchanges += 1
+        return left
+
+    async def _exchange(self, peer: NodeId) -> bool:
+        room = KEYS_MAX
+        waiting = set(self._trees.ns()) or {ANY_N}
+        compared: set[int] = set()
+        while waiting:
+            n = min(waiting)
+            compared.add(n)
+            comparison = self.comparison(peer, n)
+            pages = comparison.differences()
+            async with contextlib.aclosing(pages):
+                async for page in pages:
+                    current = [one for one in page if not self._objects.is_flushed(one.key)]
+                    await self._repair_all(peer, current)
+                    room -= len(page)
+                    if room <= 0:
+                        return True
+            waiting = (waiting | comparison.ns) - compared
+        return False
+
+    def comparison(self, peer: NodeId, n: int) -> TreeComparison:
+        """A comparison with a peer, over the keys with n replicas."""
+        return TreeComparison(
+            self._ask_myself,
+            self._asks(peer),
+            n,
+            self._answers.shared_with(peer, n),
+            partitions_in_all=self._view.ring.partitions,
+            storage_key=self._trees.index.storage_key,
+            turn=self._rng.randrange(2**32),
+            admit=self._pacer.admit,
+            epoch=self._view.ring.epoch,
+        )
+
+    async def _ask_myself(self, request: ReadTrees | ListTreeKeys) -> Reply:
+        if isinstance(request, ReadTrees):
+            return self._answers.digests(request)
+        return await self._objects.steps.run(self._answers.list_keys, request)
+
+    def _asks(self, peer: NodeId) -> Ask:
+        async def ask(request: ReadTrees | ListTreeKeys) -> Reply:
+            reply = await call(self._send, peer, request, self._call_timeout_s)
+            if isinstance(reply, TreeDigests):
+                self._counters.exchange_hashes_in += len(reply.digests)
+            return reply
+
+        return ask
+
+    # -- keys ------------------------------------------------------------------------------------
+
+    async def _repair_all(self, peer: NodeId, differences: Sequence[Difference]) -> None:
+        """Repair all keys that can be repaired.
+
+        Raises:
+            PeerError: the peer is lost.
+            Overloaded: the peer or this node is overloaded.
+        """
+        # Keys that are missing here are fetched in pages. If a page fails, each key is tried
+        # singly.
+        with contextlib.suppress(ChunksMissing, CodecError, Overloaded, StorageError):
+            lacking = [difference.key for difference in differences if not difference.ours]
+            await self._pull(peer, lacking)
+            self._counters.exchange_keys_compared += len(lacking)
+            differences = [difference for difference in differences if difference.ours]
+        for start in range(0, len(differences), KEYS_AT_ONCE):
+            batch = differences[start : start + KEYS_AT_ONCE]
+            await self._pacer.admit(len(batch))
+            self._counters.exchange_keys_compared += len(batch)
+            outcomes = await asyncio.gather(
+                *(self._repair(peer, difference) for difference in batch), return_exceptions=True
+            )
+            for outcome in outcomes:
+                if isinstance(outcome, PeerError | Overloaded):
+                    checked(outcome)
+                if isinstance(outcome, DynamoError):
+                    self._counters.exchange_keys_failed += 1
+                    _log_failure(peer, outcome)
+                elif isinstance(outcome, BaseException):
+                    raise outcome
+
+    async def _repair(self, peer: NodeId, difference: Difference) -> None:
+        """Send each side what it lacks of a key.
+
+        Raises:
+            DynamoError: the peer or the disk failed.
+        """
+        key = difference.key
+        if not difference.theirs:
+            await self._push(peer, key)
+        elif not difference.ours:
+            await self._pull(peer, [key])
+        else:
+            theirs, ours = (
+                await self._clock_at(peer, key),
+                await self._objects.steps.run(self._clock, key),
+            )
+            lacking, ahead = not ours.covers(theirs), not theirs.covers(ours)
+            if lacking:
+                await self._pull(peer, [key])
+            if ahead:
+                await self._push(peer, key)
+            if not lacking and not ahead:
+                # The digests differed but the clocks are equal, so the key was probably being
+                # written. Otherwise a hash tree entry is wrong: check ours, as the peer will check
+                # its own.
+                await self._objects.steps.run(self._check_later, key)
+
+    def _check_later(self, key: bytes) -> None:
+        self._trees.check_later(key, self._objects.get(key))
+
+    def _clock(self, key: bytes) -> DottedVersionVector:
+        return held_clock(self._objects.clock(key) or b"")
+
+    async def _clock_at(self, peer: NodeId, key: bytes) -> DottedVersionVector:
+        asked = ReplicaGet(key, "", True)
+        try:
+            held = await call(self._send, peer, asked, self._call_timeout_s)
+        except Corrupted:  # the record is damaged there, so the peer lacks everything
+            return DottedVersionVector(entries={})
+        return held_clock(held.data)
+
+    async def _pull(self, peer: NodeId, keys: Sequence[bytes]) -> None:
+        pulled = await self._puller.pull(peer, keys)
+        self._counters.exchange_keys_pulled += pulled
+
+    async def _push(self, peer: NodeId, key: bytes) -> None:
+        fetcher, now_s = self._objects.fetcher, asyncio.get_running_loop().time()
+        if fetcher.would_wait(key) and not await fetcher.fetched(
+            [key], now_s + self._call_timeout_s
+        ):
+            return  # the next comparison finds it again
+        state = self._objects.get(key)
+        if state is None:
+            return
+        await give(self._send, peer, key, state, self._call_timeout_s)
+        self._counters.exchange_keys_pushed += 1
+
+
+def _log_failure(peer: NodeId, error: DynamoError) -> None:
+    if isinstance(error, CodecError):
+        log.error("a replica's answer does not decode", extra={"peer": peer, "reason": str(error)})
+    else:
+        log.debug("a key was not repaired", extra={"peer": peer, "reason": str(error)})

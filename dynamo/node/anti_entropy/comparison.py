@@ -1,0 +1,396 @@
+"""Compares two replicas by their hash trees (Dynamo 4.7).
+
+First the roots are compared, for all shared partitions at once. Nearly always they are equal, and
+one hash was enough. Otherwise the trees are compared level by level down to the leaves that differ,
+and then the keys below these leaves with their digests. Both sides are asked in the same way. So a
+node can compare itself with another node, or two other nodes with each other.
+"""
+
+from bisect import bisect_left
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from functools import lru_cache
+from typing import NamedTuple
+
+from dynamo.core.ids import NodeId
+from dynamo.core.merkle import ROOT, SharedTree, TreeDescent, leaves_of
+from dynamo.core.quorums.quorum import N_MAX
+from dynamo.errors import BadRequest, NotReady, ProtocolError, StorageError
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
+from dynamo.node.stats import Counters
+from dynamo.node.stores.catch_up import Inflow
+from dynamo.rpc.messages.anti_entropy import ListTreeKeys, ReadTrees, TreeDigests, TreeKeys
+from dynamo.rpc.messages.base import ANY_EPOCH, Reply
+from dynamo.storage.tree_index import TreeEntry
+from dynamo.storage.trees import MerkleTrees
+
+NODES_MAX = 256
+"""Maximum number of digests in a message. An answer takes 0.2 to 2.5 ms; the maximum is for digests
+that each cover half the leaves of a partition."""
+
+LISTED_NODES_MAX = 128
+KEYS_PAGE_MAX = 1000
+KEYS_PAGE_BYTES_MAX = 2**20
+
+BREADTH_MAX = 4096
+"""Maximum number of tree nodes per level in a comparison. Later ones find the other differences."""
+
+_TRIES = 3
+
+ANY_N = 3
+"""The `n_val` whose hash tree a node without keys asks for. The reply lists all that exist."""
+
+
+class TreeAnswers(Part):
+    """Answers requests for the digests and keys of this node's hash trees.
+
+    Attributes:
+        inflow: while it is active, anti-entropy finds no partition to compare here.
+    """
+
+    def __init__(
+        self, view: ClusterView, trees: MerkleTrees, counters: Counters, inflow: Inflow
+    ) -> None:
+        self.inflow = inflow
+        self._view = view
+        self._trees = trees
+        self._counters = counters
+
+    def handlers(self) -> Handlers:
+        return {ReadTrees: self._on_read, ListTreeKeys: answered_by(self.list_keys)}
+
+    def _on_read(self, request: ReadTrees, asked: IncomingCall) -> None:
+        """Answer a request for digests: anti-entropy at once, a report (no epoch) once durable.
+
+        The hash trees include uncommitted writes, and are unloaded if such a commit fails.
+        """
+        answer = self.read(request)
+        if request.epoch != ANY_EPOCH or not answer.digests:
+            asked.respond(answer)
+            return
+        counted = {p: self._trees.trees_of(p) for p in self._partitions(request)}
+
+        def respond(_error: StorageError | None) -> None:
+            dropped = [p for p, trees in counted.items() if self._trees.trees_of(p) is not trees]
+            absent = bits_of(dropped, self._view.ring.partitions)
+            asked.respond(TreeDigests([], absent, answer.ns) if dropped else answer)
+
+        self._trees.barrier(respond)
+
+    def read(self, request: ReadTrees) -> TreeDigests:
+        """The digests that a peer asks for.
+
+        Raises:
+            BadRequest: the request is not valid.
+        """
+        answer = self.digests(request)
+        self._counters.exchange_hashes_out += len(answer.digests)
+        return answer
+
+    def digests(self, request: ReadTrees) -> TreeDigests:
+        """The requested digests of this node's hash trees. Unlike `read`, it updates no metric.
+
+        Raises:
+            BadRequest: the request is not valid.
+        """
+        partitions = self._partitions(request)
+        comparable = self._view.ring.served(self._view.me, request.n) - {*self._trees.unloaded()}
+        if self._is_deferred(request):
+            comparable = frozenset()
+        absent = [] if comparable.issuperset(partitions) else sorted({*partitions} - comparable)
+        digests = []
+        if not absent:
+            tree = self._tree(partitions, request.n)
+            _check_nodes(request.nodes, NODES_MAX, tree)
+            digests = [tree.digest(node) for node in request.nodes]
+        named = bits_of(absent, self._view.ring.partitions) if absent else b""
+        return TreeDigests(digests, named, self._trees.ns())
+
+    def list_keys(self, request: ListTreeKeys) -> TreeKeys:
+        """A page of the keys below tree nodes.
+
+        Raises:
+            BadRequest: the request is not valid.
+            NotReady: the index is damaged and will be repaired, or the inflow is active.
+            StorageError: the disk cannot be read.
+        """
+        if not 0 < request.limit <= KEYS_PAGE_MAX:
+            raise BadRequest(f"a page has 1 to {KEYS_PAGE_MAX} keys, got {request.limit}")
+        if self._is_deferred(request):
+            raise NotReady("missing data is arriving in bulk")
+        partitions = self._partitions(request)
+        tree = self._tree(partitions, request.n)
+        _check_nodes(request.nodes, LISTED_NODES_MAX, tree)
+        page = _KeyPage(self._trees, request)
+        for node in request.nodes:
+            for span in tree.spans(node):
+                if page.is_full:
+                    return page.reply(more=True)
+                page.add(partitions[span.tree], span.first, span.last)
+        return page.reply(more=page.is_full)
+
+    def _is_deferred(self, request: ReadTrees | ListTreeKeys) -> bool:
+        """Whether to put off a comparison because this node is receiving missing data in bulk.
+
+        Comparisons for reports, which have no epoch, are never put off.
+        """
+        return request.epoch != ANY_EPOCH and self.inflow.is_active
+
+    def shared_with(self, peer: NodeId, n: int) -> list[int]:
+        """The partitions of which this node and a peer are primaries, in order."""
+        return [*self._view.ring.shared(self._view.me, n).get(peer, ())]
+
+    def _partitions(self, request: ReadTrees | ListTreeKeys) -> Sequence[int]:
+        partitions, bits = self._view.ring.partitions, request.partitions
+        if not 0 < request.n <= N_MAX:
+            raise BadRequest(f"no key has {request.n} replicas")
+        if len(bits) != (partitions + 7) // 8:
+            raise BadRequest(f"{len(bits)} bytes for a bit of each of {partitions} partitions")
+        named = partitions_of(bits)
+        return named[: bisect_left(named, partitions)]
+
+    def _tree(self, partitions: Sequence[int], n: int) -> SharedTree:
+        return SharedTree(self._trees.of_n(partitions, n), leaves_of(self._view.ring.partitions))
+
+
+class _KeyPage:
+    """Builds one page of keys and digests in reply to `ListTreeKeys`."""
+
+    def __init__(self, trees: MerkleTrees, request: ListTreeKeys) -> None:
+        self._trees = trees
+        self._n = request.n
+        self._keys_left = request.limit
+        self._after = trees.index.storage_key(request.after) if request.after else b""
+        self._found: list[tuple[bytes, int]] = []
+        self._bytes = 0
+        self._last = b""
+        self.is_full = False
+
+    def add(self, partition: int, first: int, last: int) -> None:
+        entries, more = self._trees.index.span(partition, first, last, self._after, self._keys_left)
+        for entry in entries:
+            self._add(partition, entry)
+            if self._bytes > KEYS_PAGE_BYTES_MAX:
+                self.is_full = True
+                return
+        self._keys_left -= len(entries)
+        self.is_full = more or not self._keys_left
+
+    def _add(self, partition: int, entry: TreeEntry) -> None:
+        _, key, digest = entry
+        if key is None or digest is None:
+            self._trees.recheck([partition])
+            raise NotReady(f"an entry of the index of partition {partition} is damaged")
+        self._last = key
+        self._bytes += len(key)
+        if self._trees.n_of(key) == self._n:
+            self._found.append((key, digest))
+
+    def reply(self, *, more: bool) -> TreeKeys:
+        keys = [key for key, _ in self._found]
+        return TreeKeys(keys, [digest for _, digest in self._found], self._last if more else b"")
+
+
+Ask = Callable[[ReadTrees | ListTreeKeys], Awaitable[Reply]]
+"""Sends a request to one of the two compared replicas. Raises DynamoError without an answer."""
+
+
+class Difference(NamedTuple):
+    """A key whose state differs between the two sides.
+
+    Attributes:
+        key: encoded.
+        ours: its digest on the first side; 0 if the key is missing there.
+        theirs: the same for the second side.
+    """
+
+    key: bytes
+    ours: int
+    theirs: int
+
+
+class TreeComparison:
+    """One hash tree comparison of two replicas (*sides*), for some partitions and one `n_val`.
+
+    Attributes:
+        partitions: the partitions that are compared; fewer than given if a side cannot compare all.
+        ns: all n for which a side has keys; valid once the comparison has begun.
+    """
+
+    def __init__(
+        self,
+        ours: Ask,
+        theirs: Ask,
+        n: int,
+        partitions: Sequence[int],
+        *,
+        partitions_in_all: int,
+        storage_key: Callable[[bytes], bytes],
+        turn: int,
+        admit: Callable[[int], Awaitable[None]],
+        epoch: int = ANY_EPOCH,
+    ) -> None:
+        """Prepare the comparison; `differences` runs it.
+
+        Args:
+            ours: sends requests to the first side.
+            theirs: sends requests to the second side.
+            n: number of replicas of the keys to compare.
+            partitions: the partitions of which both are primaries for that n, in order.
+            partitions_in_all: number of partitions of the ring.
+            storage_key: gives the order of encoded keys, see `TreeIndex.storage_key`.
+            turn: any number. It decides which differences come first, and which are omitted if
+                there are very many.
+            admit: waited for before messages, with their cost in keys.
+            epoch: the epoch of the placement that both sides have to know.
+        """
+        self.partitions = list(partitions)
+        self.ns: set[int] = set()
+        self._sides = (ours, theirs)
+        self._n = n
+        self._partitions_in_all = partitions_in_all
+        self._bits = bits_of(partitions, partitions_in_all)
+        self._storage_key = storage_key
+        self._turn = turn
+        self._admit = admit
+        self._epoch = epoch
+
+    async def differences(self) -> AsyncGenerator[list[Difference], None]:
+        """The keys that differ, in pages. Keys that are being written may be among them.
+
+        Raises:
+            DynamoError: a side did not answer, or its answer is not valid.
+        """
+        roots = await self._roots()
+        nodes = self._nodes
+        descent = TreeDescent(nodes, breadth_max=BREADTH_MAX, turn=self._turn)
+        descent.answer(*roots)
+        while asked := descent.asked:
+            descent.answer(*await self._read(asked))
+        differing = sorted(descent.differing, key=lambda node: _first_leaf(node, nodes))
+        chunks = [
+            differing[start : start + LISTED_NODES_MAX]
+            for start in range(0, len(differing), LISTED_NODES_MAX)
+        ]
+        first = self._turn % max(len(chunks), 1)
+        for chunk in chunks[first:] + chunks[:first]:
+            async for page in self._listed(chunk):
+                yield page
+
+    @property
+    def _nodes(self) -> int:
+        return SharedTree([None] * len(self.partitions), leaves_of(self._partitions_in_all)).nodes
+
+    async def _roots(self) -> tuple[list[int], list[int]]:
+        """The roots of both sides, over the partitions that both can compare."""
+        for _ in range(_TRIES):
+            ours, theirs = await self._answers([ROOT])
+            self.ns.update(n for n in (*ours.ns, *theirs.ns) if 0 < n <= N_MAX)
+            absent = {*partitions_of(ours.absent), *partitions_of(theirs.absent)}
+            if not absent:
+                return ours.digests, theirs.digests
+            self.partitions = [p for p in self.partitions if p not in absent]
+            self._bits = bits_of(self.partitions, self._partitions_in_all)
+        raise NotReady("the trees are not settled")
+
+    async def _read(self, nodes: Sequence[int]) -> tuple[list[int], list[int]]:
+        """The digests of tree nodes on both sides."""
+        both: tuple[list[int], list[int]] = [], []
+        for start in range(0, len(nodes), NODES_MAX):
+            for digests, answer in zip(
+                both, await self._answers(nodes[start : start + NODES_MAX]), strict=True
+            ):
+                if answer.absent:
+                    raise NotReady("the trees are being loaded")
+                digests += answer.digests
+        return both
+
+    async def _answers(self, nodes: Sequence[int]) -> list[TreeDigests]:
+        await self._admit(1 + len(nodes) // 64)
+        answers = []
+        for ask in self._sides:
+            request = ReadTrees(self._n, self._bits, list(nodes), self._epoch)
+            answers.append(checked_digests(await ask(request), request))
+        return answers
+
+    async def _listed(self, nodes: list[int]) -> AsyncGenerator[list[Difference], None]:
+        """The differences below tree nodes, in order."""
+        after = b""
+        while True:
+            await self._admit(1)
+            request = ListTreeKeys(self._n, self._bits, nodes, after, KEYS_PAGE_MAX, self._epoch)
+            pages = [_checked(await ask(request)) for ask in self._sides]
+            lasts = [(self._storage_key(page.last), page.last) for page in pages if page.last]
+            # The pages of both sides are complete up to this storage key.
+            end, last = min(lasts) if lasts else (None, b"")
+            if last and after and self._storage_key(last) <= self._storage_key(after):
+                raise ProtocolError("a page does not continue the one before")
+            ours, theirs = (self._up_to(page, end) for page in pages)
+            yield _differences(ours, theirs)
+            if not last:
+                return
+            after = last
+
+    def _up_to(self, page: TreeKeys, end: bytes | None) -> dict[bytes, int]:
+        listed = zip(page.keys, page.digests, strict=True)
+        return {
+            key: digest for key, digest in listed if end is None or self._storage_key(key) <= end
+        }
+
+
+def bits_of(partitions: Sequence[int], partitions_in_all: int) -> bytes:
+    """A bit field with the bits of these partitions set."""
+    bits = bytearray((partitions_in_all + 7) // 8)
+    for partition in partitions:
+        bits[partition // 8] |= 1 << partition % 8
+    return bytes(bits)
+
+
+@lru_cache(maxsize=8)  # all requests of one comparison name the same partitions
+def partitions_of(bits: bytes) -> tuple[int, ...]:
+    """The partitions whose bits are set, in order."""
+    return tuple(
+        8 * index + bit for index, byte in enumerate(bits) for bit in range(8) if byte >> bit & 1
+    )
+
+
+def checked_digests(reply: Reply, request: ReadTrees) -> TreeDigests:
+    """Check that a reply answers a request for digests.
+
+    Raises:
+        ProtocolError: it does not.
+    """
+    if (
+        not isinstance(reply, TreeDigests)
+        # Check the length before decoding: each set bit becomes a 90-byte entry of a Python set.
+        or len(reply.absent) not in (0, len(request.partitions))
+        or (not any(reply.absent) and len(reply.digests) != len(request.nodes))
+    ):
+        raise ProtocolError(f"no answer to {len(request.nodes)} nodes")
+    return reply
+
+
+def _checked(reply: Reply) -> TreeKeys:
+    if not isinstance(reply, TreeKeys) or len(reply.keys) != len(reply.digests):
+        raise ProtocolError("not a page of keys")
+    return reply
+
+
+def _check_nodes(nodes: Sequence[int], most: int, tree: SharedTree) -> None:
+    if len(nodes) > most or not all(0 < node < tree.nodes for node in nodes):
+        raise BadRequest(f"{len(nodes)} nodes of a tree of {tree.nodes}, at most {most}")
+
+
+def _first_leaf(node: int, nodes: int) -> int:
+    """Sorts tree nodes by the first leaf below them."""
+    return node << (nodes.bit_length() - 1 - node.bit_length())
+
+
+def _differences(ours: dict[bytes, int], theirs: dict[bytes, int]) -> list[Difference]:
+    """The differences in the order of the first side, then the keys that only the second has."""
+    found = [
+        Difference(key, digest, other)
+        for key, digest in ours.items()
+        if (other := theirs.get(key, 0)) != digest
+    ]
+    return found + [Difference(key, 0, digest) for key, digest in theirs.items() if key not in ours]

@@ -1,0 +1,263 @@
+"""Reports whether all replicas are equal. One node asks all others and compares their answers.
+
+First it reads the roots of all hash trees from every node. If the roots of a partition differ, its
+replicas are compared in pairs. Writes that are still on their way cause false differences. So each
+key that was found is read twice, a moment apart: everything that any replica had at the first read,
+all replicas must have at the second.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Mapping, Sequence
+
+from dynamo.core.ids import NodeId, decode_key
+from dynamo.core.merkle import SharedTree, digest_of, leaves_of
+from dynamo.core.quorums.quorum import N_MAX
+from dynamo.core.reports.divergence import ComparedPartition, DivergentKey
+from dynamo.core.reports.divergence import Divergence as DivergenceReport
+from dynamo.core.reports.fields import name_of
+from dynamo.core.versioning.siblings import DottedVersionVector
+from dynamo.errors import DeadlineExceeded, DynamoError
+from dynamo.node.anti_entropy.comparison import (
+    ANY_N,
+    NODES_MAX,
+    Ask,
+    TreeComparison,
+    bits_of,
+    checked_digests,
+    partitions_of,
+)
+from dynamo.node.calls import Send, call, held_clock
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores.stores import Stores
+from dynamo.rpc.messages.anti_entropy import ListTreeKeys, ReadTrees, TreeDigests
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
+
+READ_AGAIN_S = 1.0
+
+KEYS_AT_ONCE = 32
+
+SUSPECTS_MAX = 2000
+"""Maximum number of keys that are read. Beyond it, whole partitions are reported as different."""
+
+_TRIES = 3
+
+_Roots = dict[int, dict[NodeId, int]]
+"""By partition, the root of each replica that answered."""
+
+
+class DivergenceChecker:
+    """Compares all replicas on request."""
+
+    def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send) -> None:
+        self._view = view
+        self._trees = stores.trees
+        self._send = send
+        self._rng = ctx.rng
+        self._call_timeout_s = ctx.config.replica_timeout_s
+
+    async def report(self, *, keys_max: int, timeout_s: float) -> DivergenceReport:
+        """Compare all partitions now.
+
+        Args:
+            keys_max: maximum number of keys in the report.
+            timeout_s: limit for the whole comparison.
+
+        Raises:
+            DeadlineExceeded: the comparison took too long.
+        """
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await self._report(keys_max)
+        except TimeoutError as error:
+            raise DeadlineExceeded(definite=True) from error
+
+    async def _report(self, keys_max: int) -> DivergenceReport:
+        partitions: list[ComparedPartition] = []
+        keys: list[DivergentKey] = []
+        left_out = False
+        for n in await self._ns():
+            roots = await self._roots(n)
+            suspects, unfinished = await self._suspects(n, roots)
+            divergent = await self._read_twice(n, suspects, roots)
+            keys += divergent
+            left_out |= bool(unfinished)
+            unequal = unfinished | {found.partition for found in divergent}
+            partitions += [self._compared(p, n, roots[p], unequal) for p in sorted(roots)]
+        return DivergenceReport(
+            node=self._view.me,
+            equal=all(found.equal and not found.silent for found in partitions),
+            partitions=partitions,
+            keys=keys[:keys_max],
+            keys_left_out=left_out or len(keys) > keys_max,
+        )
+
+    def _compared(
+        self, partition: int, n: int, roots: Mapping[NodeId, int], unequal: set[int]
+    ) -> ComparedPartition:
+        primaries = self._primaries(partition, n)
+        return ComparedPartition(
+            partition=partition,
+            n_val=n,
+            primaries=primaries,
+            silent=[node for node in primaries if node not in roots],
+            equal=partition not in unequal,
+        )
+
+    # -- roots -----------------------------------------------------------------------------------
+
+    async def _ns(self) -> list[int]:
+        """The `n_val`s of all keys on the nodes that answer. Each has its own hash trees."""
+        nothing = ReadTrees(ANY_N, bits_of((), self._view.ring.partitions), [])
+        ns: set[int] = set()
+        for node in self._view.ring.nodes:
+            with contextlib.suppress(DynamoError):
+                ns.update((await self._read(node, nothing)).ns)
+        return sorted(n for n in ns if 0 < n <= N_MAX) or [ANY_N]
+
+    async def _roots(self, n: int) -> _Roots:
+        roots: _Roots = {partition: {} for partition in range(self._view.ring.partitions)}
+        for node in self._view.ring.nodes:
+            with contextlib.suppress(DynamoError):
+                for partition, root in (await self._roots_of(node, n)).items():
+                    roots[partition][node] = root
+        return roots
+
+    async def _roots_of(self, node: NodeId, n: int) -> dict[int, int]:
+        """The roots of the partitions that a node can compare.
+
+        Raises:
+            DynamoError: the node did not answer.
+        """
+        in_all = self._view.ring.partitions
+        held = [p for p in range(in_all) if node in self._primaries(p, n)]
+        for _ in range(_TRIES):
+            tree = SharedTree([None] * len(held), leaves_of(in_all))
+            nodes = [tree.partition_node(index) for index in range(len(held))]
+            roots: list[int] = []
+            absent: set[int] = set()
+            for start in range(0, len(nodes), NODES_MAX):
+                asked = nodes[start : start + NODES_MAX]
+                answer = await self._read(node, ReadTrees(n, bits_of(held, in_all), asked))
+                absent.update(partitions_of(answer.absent))
+                roots += answer.digests
+            if not absent:
+                return dict(zip(held, roots, strict=True))
+            held = [partition for partition in held if partition not in absent]
+        return {}
+
+    async def _read(self, node: NodeId, request: ReadTrees) -> TreeDigests:
+        answer = await call(self._send, node, request, self._call_timeout_s)
+        return checked_digests(answer, request)
+
+    # -- keys ------------------------------------------------------------------------------------
+
+    async def _suspects(self, n: int, roots: _Roots) -> tuple[list[bytes], set[int]]:
+        """Keys that may differ, and differing partitions that were not compared completely."""
+        pairs: dict[tuple[NodeId, NodeId], list[int]] = {}
+        for partition, held in sorted(roots.items()):
+            nodes = sorted(held)
+            for node in nodes[1:]:
+                if held[node] != held[nodes[0]]:
+                    pairs.setdefault((nodes[0], node), []).append(partition)
+        suspects: dict[bytes, None] = {}
+        unfinished: set[int] = set()
+        for (ours, theirs), partitions in sorted(pairs.items()):
+            try:
+                is_incomplete = await self._compare(ours, theirs, n, partitions, suspects)
+            except DynamoError:
+                is_incomplete = True
+            if is_incomplete:
+                unfinished.update(partitions)
+        return list(suspects), unfinished
+
+    async def _compare(
+        self,
+        ours: NodeId,
+        theirs: NodeId,
+        n: int,
+        partitions: list[int],
+        suspects: dict[bytes, None],
+    ) -> bool:
+        """Add the keys that differ between two nodes. Returns whether some may be missing."""
+        comparison = TreeComparison(
+            self._asks(ours),
+            self._asks(theirs),
+            n,
+            partitions,
+            partitions_in_all=self._view.ring.partitions,
+            storage_key=self._trees.index.storage_key,
+            turn=self._rng.randrange(2**32),
+            admit=_no_pacing,
+        )
+        pages = comparison.differences()
+        async with contextlib.aclosing(pages):
+            async for page in pages:
+                for difference in page:
+                    decode_key(difference.key)
+                    suspects[difference.key] = None
+                if len(suspects) >= SUSPECTS_MAX:
+                    return True
+        return len(comparison.partitions) < len(partitions)
+
+    def _asks(self, node: NodeId) -> Ask:
+        async def ask(request: ReadTrees | ListTreeKeys) -> Reply:
+            return await call(self._send, node, request, self._call_timeout_s)
+
+        return ask
+
+    async def _read_twice(
+        self, n: int, suspects: Sequence[bytes], roots: _Roots
+    ) -> list[DivergentKey]:
+        """The suspect keys that still differ at a second read.
+
+        A replica that fails a read is removed from `roots`.
+        """
+        if not suspects:
+            return []
+        before = await self._read_clocks(n, suspects)
+        await asyncio.sleep(READ_AGAIN_S)
+        now = await self._read_clocks(n, suspects)
+        found = []
+        for key in suspects:
+            partition = self._view.ring.partition_of(key)
+            for silent in roots[partition].keys() - (before[key].keys() & now[key].keys()):
+                del roots[partition][silent]
+            known = DottedVersionVector(entries={})
+            for clock in before[key].values():
+                known = known.merge(held_clock(clock))
+            if not all(held_clock(clock).covers(known) for clock in now[key].values()):
+                digests = {
+                    node: f"{digest_of(key, clock):016x}" if clock != MISSING else None
+                    for node, clock in now[key].items()
+                }
+                found.append(DivergentKey(*name_of(decode_key(key)), partition, digests))
+        return found
+
+    async def _read_clocks(self, n: int, keys: Sequence[bytes]) -> dict[bytes, dict[NodeId, bytes]]:
+        """The clocks of keys on the primaries that answer."""
+        seen: dict[bytes, dict[NodeId, bytes]] = {}
+        for start in range(0, len(keys), KEYS_AT_ONCE):
+            batch = keys[start : start + KEYS_AT_ONCE]
+            clocks = await asyncio.gather(*(self._clocks(n, key) for key in batch))
+            seen.update(zip(batch, clocks, strict=True))
+        return seen
+
+    async def _clocks(self, n: int, key: bytes) -> dict[NodeId, bytes]:
+        clocks: dict[NodeId, bytes] = {}
+        for node in self._primaries(self._view.ring.partition_of(key), n):
+            with contextlib.suppress(DynamoError):
+                request = ReplicaGet(key, "", True)
+                held = await call(self._send, node, request, self._call_timeout_s)
+                held_clock(held.data)
+                clocks[node] = held.data
+        return clocks
+
+    def _primaries(self, partition: int, n: int) -> tuple[NodeId, ...]:
+        return self._view.ring.preference_list(partition, n).primaries
+
+
+async def _no_pacing(_units: int) -> None:
+    """No pacing, because an operator waits for the answer."""

@@ -1,0 +1,196 @@
+"""Builds the lower layers of a node: its stores, its connections, its replica and membership."""
+
+from functools import partial
+
+from dynamo.core.buckets.property_registry import PropertyRegistry
+from dynamo.core.cluster.lineage import START_BYTES
+from dynamo.core.cluster.ring import Ring
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.chunks.chunked_puts import ChunkedPuts
+from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.extensions.flush.guard import GenerationGuard
+from dynamo.node.extensions.paxos.acceptor import Acceptor
+from dynamo.node.extensions.paxos.modes import UpdateModes
+from dynamo.node.extensions.paxos.terms import Terms
+from dynamo.node.extensions.redis_addresses import RedisAddresses
+from dynamo.node.membership.bucket_properties import BucketProperties
+from dynamo.node.membership.bucket_types import BucketTypes
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.gate import MembershipGate
+from dynamo.node.membership.lag_monitor import LagMonitor
+from dynamo.node.membership.lineage_tracker import LineageTracker
+from dynamo.node.membership.own_record import OwnRecord
+from dynamo.node.membership.publisher import Publisher
+from dynamo.node.membership.removal import Removal
+from dynamo.node.membership.rollback_check import Witnesses
+from dynamo.node.membership.upgrade import Upgrade, own_release_info
+from dynamo.node.membership.users import UserPublisher
+from dynamo.node.part import HandlerTable
+from dynamo.node.peers.dispatch import Dispatch
+from dynamo.node.peers.epochs import Epochs
+from dynamo.node.peers.large_states import LargeStateTransfer
+from dynamo.node.peers.links import Links
+from dynamo.node.peers.put_batches import PutBatches
+from dynamo.node.peers.senders import Senders
+from dynamo.node.placement.voter import VoteRecord
+from dynamo.node.replica.replica import Replica
+from dynamo.node.stores.stores import Stores
+from dynamo.rpc.wire import Wire
+from dynamo.storage.disk.lineage import LineageStore, begin
+from dynamo.storage.engine import Engine
+from dynamo.storage.level_lock import LevelLock
+
+
+class Foundation:
+    """The lower layers of a node. `Assembly` adds request handling and background jobs.
+
+    Attributes:
+        ctx: settings, clocks, randomness, tasks and counters.
+        cluster: the settings that all nodes have in common.
+        config: the settings of this node.
+        rng: the source of all randomness.
+        wall_ms: the wall clock in milliseconds. Its time stamps are shown to clients, and order
+            writes in buckets that resolve conflicts by time.
+        cluster_ms: the time by which values expire; a majority corrects a wrong wall clock.
+        stopwatch_s: an exact clock in seconds, for latencies.
+        stats: counters and latencies.
+        view: the cluster as this node sees it.
+        stores: the data on the node's disk.
+        modes: says which updates are ordered (linearizable).
+        gate: refuses nodes of other clusters, rolled-back disks and removed nodes.
+        witnesses: the nodes that have confirmed that this node's disk was not rolled back.
+        links: the connections to other nodes.
+        dispatch: sends requests to other nodes and to this one.
+        chunks: copies the chunks of large collections between nodes.
+        terms: this node's Paxos terms, for the partitions whose linearizable updates it
+            coordinates.
+        replica: answers requests about the node's data.
+        upgrade: raises the cluster's feature level.
+        bucket_properties: changes the properties of buckets.
+        bucket_types: creates and activates bucket types.
+        user_publisher: publishes changes of user accounts.
+        removal: removes other nodes.
+    """
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        engine: Engine,
+        lineage: LineageStore,
+        level_lock: LevelLock,
+        wire: Wire,
+        level_max: int,
+    ) -> None:
+        self.ctx = ctx
+        self.cluster, self.config = ctx.cluster, ctx.config
+        self.rng, self.stats = ctx.rng, ctx.stats
+        self.wall_ms, self.stopwatch_s = ctx.wall_ms, ctx.stopwatch_s
+        self._level_lock = level_lock
+        # The order matters: listeners are called in this order, and some parts draw from `rng`.
+        self._build_stores(engine, lineage)
+        self._build_links(wire, level_max)
+        self._build_senders()
+        self._build_replica()
+        self._build_membership(level_max)
+
+    @property
+    def properties(self) -> PropertyRegistry:
+        """The properties of all buckets."""
+        return self.view.properties
+
+    @property
+    def ring(self) -> Ring:
+        """The ring as this node knows it."""
+        return self.view.ring
+
+    @property
+    def _name_taken_s_max(self) -> float:
+        """How long the previous process with this node's name may still seem to run."""
+        return 3 * self.links.instances.silence_s
+
+    def _build_stores(self, engine: Engine, lineage: LineageStore) -> None:
+        ctx = self.ctx
+        started = begin(lineage, ctx.rng.randbytes(START_BYTES))
+        properties = PropertyRegistry(
+            ctx.cluster.types,
+            ctx.cluster.bucket_defaults,
+            # All nodes must derive identical facts from the bucket types in the settings, so they
+            # name the same claimant: the lowest id.
+            claimant=min([ctx.me, *(seed.node_id for seed in ctx.config.seeds)]),
+            shows_built_in=bool(ctx.config.redis_port),
+        )
+        self.view = view = ClusterView(ctx.me, ctx.cluster.partitions, properties)
+        self._facts = FactStore(engine, view.facts)
+        self.stores = Stores(ctx, view, engine)
+        self.modes = UpdateModes(view, self.stores.objects, self._level_lock)
+        self._lineage_tracker = LineageTracker(view, engine, lineage, started)
+        self._votes = VoteRecord(engine)
+
+    def _build_links(self, wire: Wire, level_max: int) -> None:
+        ctx, view, stores = self.ctx, self.view, self.stores
+        lock, tracker, votes = self._level_lock, self._lineage_tracker, self._votes
+        self.gate = MembershipGate(
+            ctx, view, stores.refill, stores.engine, lock, tracker, disk=lambda: votes.disk_id
+        )
+        program = partial(own_release_info, lock, level_max)
+        self.witnesses = Witnesses(view, stores.refill, self.gate)
+        self.links = Links(ctx, view, self.gate, wire, tracker.lineage, program)
+        self._publisher = Publisher(view, self._facts, self.links.gossip)
+
+    def _build_senders(self) -> None:
+        """Build the layers that an outgoing request passes, as listed in `peers/dispatch.py`."""
+        ctx, view, objects = self.ctx, self.view, self.stores.objects
+        state_bytes_max = ctx.config.siblings_bytes_max
+        epochs = Epochs(view, self._facts, self.links.peers)
+        large = LargeStateTransfer(
+            epochs.send, part_bytes_max=state_bytes_max, timeout_s_max=ctx.cluster.stragglers_s_max
+        )
+        self._handlers: HandlerTable = {}
+        self.dispatch = Dispatch(view, objects, epochs, self.witnesses, large.send, self._handlers)
+        self.chunks = ChunkCopier(ctx, view, objects, self.dispatch.send)
+        chunked = ChunkedPuts(ctx, objects, self.dispatch.send, self.chunks)
+        batches = PutBatches(ctx.me, chunked.send, state_bytes_max=state_bytes_max)
+        self._senders = Senders(chunked.send, batches.send, epochs)
+
+    def _build_replica(self) -> None:
+        ctx, view, stores, send = self.ctx, self.view, self.stores, self.dispatch.send
+        self.time = ClusterTime(view, send, ctx.stopwatch_s, ctx.wall_ms)
+        self.cluster_ms = self.time.now_ms
+        acceptor = Acceptor(view, stores, self._level_lock, send)
+        self.terms = Terms(ctx, view, self.time, stores.objects, send, acceptor)
+        self.replica = Replica(ctx, self.time, stores, acceptor)
+        self._guard = GenerationGuard(ctx, view, self._facts, stores.refill, self.links.gossip)
+
+    def _build_membership(self, level_max: int) -> None:
+        ctx, view, links = self.ctx, self.view, self.links
+        send, publisher = self._senders.send, self._publisher
+        self._own = OwnRecord(
+            ctx,
+            view,
+            self.stores.refill,
+            links.peers,
+            self.gate,
+            start=self._lineage_tracker.lineage.last_start,
+            refused_s_max=self._name_taken_s_max,
+        )
+        self.upgrade = Upgrade(
+            view,
+            self._level_lock,
+            send,
+            publisher,
+            links.instances,
+            seeds=links.seeds.keys(),
+            level_max=level_max,
+        )
+        self.bucket_properties = BucketProperties(view, publisher)
+        self.bucket_types = BucketTypes(
+            ctx, view, self._facts, links.peers, links.gossip, publisher
+        )
+        self.user_publisher = UserPublisher(view, send, publisher)
+        self._lag_monitor = LagMonitor(
+            ctx, view, self.stores.engine, links.heartbeats, links.peers.send
+        )
+        self.removal = Removal(view, links.peers, publisher, self.gate)
+        self.redis_addresses = RedisAddresses(ctx, view, send)

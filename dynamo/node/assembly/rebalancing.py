@@ -1,0 +1,199 @@
+"""Puts together the parts with which a cluster is founded, grows and shrinks (`placement/`).
+
+plans, steering      choose the next placement: on an operator's command, or because it is due
+    |
+surveys, proposer    ask all nodes for their progress; run the vote
+    |
+copying, leaving     this node's own part in a move
+"""
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from dynamo.core.cluster.placement import NAME, Seat, SeatState
+from dynamo.core.rebalancing.move_progress import OBSTACLE_CHARS_MAX, ChunkProgress, MoveProgress
+from dynamo.core.rebalancing.transitions import found_cluster
+from dynamo.errors import OutcomeUnknown
+from dynamo.node.calls import Send
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publisher import Publisher
+from dynamo.node.part import Part
+from dynamo.node.placement.decommissioner import Decommissioner
+from dynamo.node.placement.move_driver import MoveDriver
+from dynamo.node.placement.planner import Planner
+from dynamo.node.placement.plans import Plans
+from dynamo.node.placement.progress_poller import Surveys
+from dynamo.node.placement.proposer import Proposer
+from dynamo.node.placement.voter import Voter
+from dynamo.node.replica.replica import Replica
+from dynamo.node.stores.stores import Stores
+from dynamo.node.streaming.copy_budget import CopyBudget
+from dynamo.node.streaming.copy_rate import MoveMeter, RefillMeter
+from dynamo.node.streaming.new_replicas import IncomingMoves
+from dynamo.node.streaming.orphans import Orphans
+from dynamo.node.streaming.partition_copier import FetchPromises, PartitionCopier
+from dynamo.node.streaming.partition_inventory import Inventory
+from dynamo.node.streaming.range_streamer import RangeStreamer
+from dynamo.node.streaming.refiller import Refiller
+from dynamo.node.streaming.state_puller import StatePuller
+
+log = logging.getLogger(__name__)
+
+FOUNDING_TRIES: Final = 20
+"""How often the founder polls nodes that are not ready, before it goes ahead without them."""
+
+
+class Elasticity:
+    """Builds the parts that add and remove nodes, and move partitions.
+
+    Attributes:
+        parts: all parts that are built here.
+        voter: votes on placements.
+        incoming_moves: copies partitions to this node.
+        decommissioner: empties this node.
+        surveys: asks all nodes for their progress.
+        plans: plans and commits changes of the membership.
+    """
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        send: Send,
+        publisher: Publisher,
+        voter: Voter,
+        replica: Replica,
+        puller: StatePuller,
+        orphans: Orphans,
+        *,
+        fetch_promises: FetchPromises,
+        chunk_progress: Callable[[], ChunkProgress],
+        on_founding: Callable[[int, bool], Awaitable[None]],
+        planner: Planner,
+    ) -> None:
+        self._view = view
+        self._engine = stores.engine
+        self._refill = stores.refill
+        self._publisher = publisher
+        self._wall_ms = ctx.wall_ms
+        self._chunk_progress = chunk_progress
+        self._on_founding = on_founding
+        self._founding_tries = 0
+        self._planner = planner
+        state = SeatState.WAITS if ctx.config.join == "ask" else SeatState.STAYS
+        self._seat = Seat(
+            ctx.config.weight, ctx.config.zone, state=state, machine=ctx.config.machine
+        )
+        self.voter = voter
+        budget = CopyBudget(ctx, view)
+        meter = RefillMeter(ctx.clock_s, lambda: puller.pulled_bytes)
+        streaming = RangeStreamer(ctx, view, stores.objects, puller, budget)
+        copier = PartitionCopier(ctx, view, stores, send, puller, streaming, budget, fetch_promises)
+        refiller = Refiller(ctx, view, stores, copier, meter)
+        puller.on_chunks.append(refiller.note_chunk_progress)
+        self._pace = MoveMeter(stores.engine, ctx.clock_s)
+        self.incoming_moves = IncomingMoves(view, copier, self._pace)
+        self.decommissioner = Decommissioner(ctx, view, stores, send, replica)
+        self.surveys = Surveys(
+            view, send, self._progress, {seed.node_id for seed in ctx.config.seeds}
+        )
+        proposer = Proposer(ctx, view, send, publisher, self.voter)
+        self.plans = Plans(ctx, view, self.surveys, proposer, planner)
+        self._move_driver = MoveDriver(ctx, view, self.surveys, proposer, planner)
+        self._orphans = orphans
+        self.parts: list[Part] = [
+            self.voter,
+            self.incoming_moves,
+            self.decommissioner,
+            self.surveys,
+            self.plans,
+            self._move_driver,
+            streaming,
+            refiller,
+            Inventory(ctx, stores, budget, page_bytes_max=puller.page_bytes_max),
+        ]
+
+    @property
+    def _awaits_level(self) -> bool:
+        """Whether this node's machine or weight of 0 needs a higher level than the cluster has."""
+        return self._view.level < self._seat.level
+
+    def _progress(self) -> MoveProgress:
+        self.voter.store_id()
+        seat, copying, size = self._seat, self.incoming_moves, self._engine.size
+        if self._awaits_level:
+            seat = Seat(max(seat.weight, 1), seat.zone, state=SeatState.WAITS)
+        return MoveProgress(
+            epoch=self._view.ring.epoch,
+            seat=seat._replace(voter=self.voter.id),
+            awaits_level=self._awaits_level,
+            born_ms=placement.born_ms if (placement := self._view.ring.placement) else None,
+            copied=frozenset(copying.copied),
+            chunks=self._chunk_progress(),
+            copy_s=self._pace.copy_s,
+            copy_bytes_per_s=self._pace.bytes_per_s,
+            obstacle=self._obstacle()[:OBSTACLE_CHARS_MAX],
+            failing=copying.failing,
+            is_empty=self.decommissioner.is_empty,
+            is_undecided=self.voter.is_undecided,
+            refills=self._refill.nodes_left > 0,
+            facts=self._view.facts.hash,
+            held_bytes=size.held_bytes,
+            room_bytes=max(size.room_bytes, 0),
+        )
+
+    def _obstacle(self) -> str:
+        """Why this node cannot make progress in a membership change; "" if nothing has failed."""
+        if self.decommissioner.is_dismissed:
+            return self._orphans.obstacle or self.decommissioner.obstacle
+        if self._awaits_level and self._view.me not in self._view.ring.nodes:
+            setting = "machine" if self._seat.machine else "weight of 0"
+            return f"needs level {self._seat.level} for its {setting}: run `dynamo cluster upgrade`"
+        return self.incoming_moves.obstacle or self._move_driver.obstacle
+
+    async def found(self) -> None:
+        """Try to make the first placement, of the nodes that are present.
+
+        `membership/cluster_joiner.py` calls this. The placement is in use once it is on disk. If
+        the disk refuses it now, it is stored later.
+        """
+        view, told = self._view, await self.surveys.ask_all()
+        if view.ring.placement or view.facts.get(NAME) or any(said.epoch for said in told.values()):
+            return
+        ready = {node: said for node, said in told.items() if said.seat.voter or node == view.me}
+        self._founding_tries += 1
+        is_late = self._founding_tries > FOUNDING_TRIES
+        is_complete = self.voter.id and view.peers() <= ready.keys()
+        if view.me not in ready or not (is_complete or is_late):
+            return
+        if self.surveys.lacks_seeds(ready):
+            ready = {view.me: ready[view.me]}
+        born_ms = max(self._wall_ms(), 1)
+        awaiting = {node for node, said in ready.items() if said.awaits_level}
+        await self._on_founding(born_ms, bool(awaiting))
+        members = {
+            node: said.seat._replace(state=SeatState.STAYS)
+            for node, said in ready.items()
+            if node not in awaiting
+        }
+        # A node whose machine or weight needs a higher cluster level reports these settings only
+        # after the level is raised, so wait for its next report.
+        if awaiting and not is_late:
+            return
+        if view.me in awaiting or not any(seat.takes_partitions for seat in members.values()):
+            if self._founding_tries == FOUNDING_TRIES + 1:
+                log.warning(
+                    "a cluster with machines or gateways is not founded before all its nodes know"
+                    " level 2, one has a weight above 0, and a second seed answers"
+                )
+            return
+        deal = partial(found_cluster, members, view.ring.partitions, view.n_vals.now, born_ms)
+        placement = await self._planner.run(deal)
+        if not (view.ring.placement or view.facts.get(NAME)):
+            with suppress(OutcomeUnknown):
+                await self._publisher.publish(placement.to_fact(), peers_max=FACTS_MAX)

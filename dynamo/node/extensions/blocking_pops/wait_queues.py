@@ -1,0 +1,256 @@
+"""Queues the waiting clients of all nodes, for the keys of which this node is a primary.
+
+A *ticket* stands for one client that waits for one key (`waiters.py`). If the local copy of a key
+has n elements, its n oldest tickets are woken, each once for each state of that copy. So one push
+wakes one waiter, a waiter that leaves passes its turn on, and a copy that is out of date wakes
+nobody repeatedly.
+"""
+
+import asyncio
+from bisect import bisect_left, insort
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import Final, NamedTuple
+
+from dynamo.core.datatypes.join import content_now, values_of
+from dynamo.core.encoding.codec import clock_of, decode_siblings
+from dynamo.core.ids import NodeId, check_encoded_key
+from dynamo.core.support.metrics import Count, Metric
+from dynamo.errors import DynamoError, NotReady, Overloaded
+from dynamo.node.calls import DONE, Send
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.part import Handlers, IncomingCall, Job, Part
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.blocking_pops import ChangeTickets, Ticket, WakeTickets
+from dynamo.storage.derived_tables import ObjectChange, OnQueued
+from dynamo.storage.engine import Operation
+from dynamo.storage.objects import ObjectStore
+
+RENEWAL_S: Final = 1.0
+"""How often a node renews the registrations (*tickets*) of its blocked clients at the primaries.
+
+It is also the time limit for an answer.
+"""
+
+LEASE_S: Final = 3 * RENEWAL_S
+
+TICKETS_BYTES_MAX: Final = 64 * 2**20
+"""The memory for the tickets of one node.
+
+A node issues only half as much, since withdrawals may arrive after new tickets.
+"""
+
+_TICKET_BYTES: Final = 512  # the memory of a ticket, not counting its key
+_KEYS_AT_ONCE: Final = 64
+# The most clients woken per key at a time. Their pops change the key, which wakes the next ones.
+_WOKEN_MAX: Final = 256
+
+
+def ticket_bytes(key: bytes) -> int:
+    """The memory of a ticket for an encoded key."""
+    return _TICKET_BYTES + len(key)
+
+
+class _QueuedTicket(NamedTuple):
+    """A blocked client's entry in the queue of a key. The longest-waiting client sorts first."""
+
+    since_ms: int
+    node: NodeId
+    number: int
+    kind: str
+
+
+@dataclass(slots=True)
+class _WaitQueue:
+    """The clients that wait for one key.
+
+    `woken` has those that were woken for the key's current version, which is `clock`.
+    """
+
+    turns: list[_QueuedTicket] = field(default_factory=list)
+    woken: set[_QueuedTicket] = field(default_factory=set)
+    clock: bytes = b""
+
+
+@dataclass(slots=True)
+class _TicketLease:
+    """The tickets of one node's blocked clients, by number. They expire together at `until_s`."""
+
+    tickets: dict[int, Ticket] = field(default_factory=dict)
+    size_bytes: int = 0
+    until_s: float = 0.0
+
+
+class WaitQueues(Part):
+    """Queues blocked clients by key, and wakes them when the local copy of the key changes.
+
+    The object store reports the changes through the `Companion` interface.
+    """
+
+    def __init__(
+        self, ctx: NodeContext, time: ClusterTime, objects: ObjectStore, send: Send
+    ) -> None:
+        self._objects = objects
+        self._ctx = ctx
+        self._time = time
+        self._send = send
+        self._loop = asyncio.get_running_loop()
+        self._queues = defaultdict[bytes, _WaitQueue](_WaitQueue)
+        self._leases: dict[NodeId, _TicketLease] = {}
+        self._has_leases = asyncio.Event()
+        self._due_keys: dict[bytes, None] = {}
+        self._are_all_due = False
+        self._is_check_under_way = False
+        self._wake_ups = 0
+        objects.add_companion(self)
+
+    def handlers(self) -> Handlers:
+        return {ChangeTickets: self._change_tickets}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"expire tickets": self._expire_leases}
+
+    def metrics(self) -> Sequence[Metric]:
+        return [Count("wake_ups_sent", "wake-ups sent to blocking pops", lambda: self._wake_ups)]
+
+    # -- the own copies --------------------------------------------------------------------------
+
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
+        """Wake the clients that wait for the changed keys, without waiting for the commit.
+
+        This is safe, because a pop builds on the queued state and then waits for its own commit.
+        """
+        for change in changes if self._queues else ():
+            if change.key in self._queues:
+                self._schedule_check(change.key)
+        return None
+
+    def remembers(self, key: bytes) -> bool:
+        """Always False: a waiting client is no evidence that its key was ever stored."""
+        return False
+
+    def mark_suspect(self, storage_key: bytes) -> None:
+        """Recheck all queues: after a failed commit, elements that a pop had taken may be back."""
+        if self._queues:
+            self._are_all_due = True
+            self._check_soon()
+
+    # -- tickets ---------------------------------------------------------------------------------
+
+    def _change_tickets(self, request: ChangeTickets, asked: IncomingCall) -> None:
+        node = asked.node
+        if request.is_first:
+            self._end_lease(node)
+            self._leases[node] = _TicketLease()
+            self._has_leases.set()
+        if (lease := self._leases.get(node)) is None:
+            raise NotReady(f"the tickets of {node} are lost")
+        lease.until_s = self._ctx.clock_s() + LEASE_S
+        for number in request.withdrawn:
+            self._remove(node, lease, number)
+        for ticket in request.issued:
+            self._remove(node, lease, ticket.number)
+            self._add(node, lease, ticket)
+        asked.respond(DONE)
+
+    def _add(self, node: NodeId, lease: _TicketLease, ticket: Ticket) -> None:
+        check_encoded_key(ticket.key)
+        if lease.size_bytes >= TICKETS_BYTES_MAX:
+            raise Overloaded(f"{node} has too many tickets")
+        lease.tickets[ticket.number] = ticket
+        lease.size_bytes += ticket_bytes(ticket.key)
+        insort(self._queues[ticket.key].turns, _queued_ticket(node, ticket))
+        self._schedule_check(ticket.key)
+
+    def _remove(self, node: NodeId, lease: _TicketLease, number: int) -> None:
+        if (ticket := lease.tickets.pop(number, None)) is None:
+            return
+        lease.size_bytes -= ticket_bytes(ticket.key)
+        queue = self._queues[ticket.key]
+        queue.woken.discard(queue.turns.pop(bisect_left(queue.turns, _queued_ticket(node, ticket))))
+        if queue.turns:
+            self._schedule_check(ticket.key)
+        else:
+            del self._queues[ticket.key]
+
+    def _end_lease(self, node: NodeId) -> None:
+        if (lease := self._leases.pop(node, None)) is not None:
+            for number in [*lease.tickets]:
+                self._remove(node, lease, number)
+
+    async def _expire_leases(self) -> None:
+        await self._has_leases.wait()
+        await asyncio.sleep(RENEWAL_S)
+        for node, lease in [*self._leases.items()]:
+            if lease.until_s < self._ctx.clock_s():
+                self._end_lease(node)
+        if not self._leases:
+            self._has_leases.clear()
+
+    # -- waking ----------------------------------------------------------------------------------
+
+    def _schedule_check(self, key: bytes) -> None:
+        self._due_keys[key] = None
+        self._check_soon()
+
+    def _check_soon(self) -> None:
+        if not self._is_check_under_way:  # it may wait for the disk, and owns its keys meanwhile
+            self._is_check_under_way = True
+            self._loop.call_soon(self._check_due_keys)
+
+    def _check_due_keys(self) -> None:
+        if self._are_all_due:
+            self._are_all_due = False
+            self._due_keys |= dict.fromkeys(self._queues)
+        self._objects.steps.start(
+            partial(self._check_keys, [*islice(self._due_keys, _KEYS_AT_ONCE)])
+        )
+
+    def _check_keys(self, keys: list[bytes]) -> None:
+        self._objects.fetcher.require([*filter(self._queues.__contains__, keys)])
+        self._objects.steps.may_restart = self._is_check_under_way = False
+        numbers = defaultdict[NodeId, list[int]](list)
+        for key in keys:
+            del self._due_keys[key]
+            for turn in (
+                self._tickets_to_wake(key, self._queues[key]) if key in self._queues else ()
+            ):
+                numbers[turn.node].append(turn.number)
+        if self._due_keys or self._are_all_due:
+            self._check_soon()
+        for node, some in numbers.items():
+            self._wake_ups += len(some)
+            self._send(node, WakeTickets(some), RENEWAL_S, self._on_reply)
+
+    def _tickets_to_wake(self, key: bytes, queue: _WaitQueue) -> list[_QueuedTicket]:
+        try:
+            state = self._objects.newest(key) or b""
+            if (clock := state and clock_of(state)) != queue.clock:
+                queue.clock, queue.woken = clock, set()
+            content = content_now(values_of(decode_siblings(state)), self._time.now_ms)
+        except DynamoError:  # the local copy is damaged; a pop can read the other replicas
+            first = queue.turns[:1]
+        else:
+            if content is None:
+                return []
+            fitting = (turn for turn in queue.turns if turn.kind == content.kind)
+            first = [*islice(fitting, min(len(content.root.children), _WOKEN_MAX))]
+        turns = [turn for turn in first if turn not in queue.woken]
+        queue.woken.update(turns)
+        return turns
+
+    def _on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
+        """Drop the tickets of a node that does not answer, so that they hold up no other waiters.
+
+        That node sends its tickets again.
+        """
+        if isinstance(reply, DynamoError):
+            self._end_lease(node)
+
+
+def _queued_ticket(node: NodeId, ticket: Ticket) -> _QueuedTicket:
+    return _QueuedTicket(ticket.since_ms, node, ticket.number, ticket.kind)

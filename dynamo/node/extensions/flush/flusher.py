@@ -1,0 +1,194 @@
+"""Flushes buckets, in this cluster and in the regions that share them.
+
+`core/objects/generations.py` explains why this is correct. The work does not depend on the number
+of keys.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from dynamo.core.buckets.property_settings import DATABASES
+from dynamo.core.cluster.features import Feature
+from dynamo.core.ids import Bucket, encode_bucket
+from dynamo.core.objects.generations import (
+    FLUSHED_BUCKETS_MAX,
+    NUMBER_MAX,
+    Generation,
+    decode_generation,
+)
+from dynamo.core.regions.region_config import RegionId, Share
+from dynamo.core.support.metrics import Count, Metric
+from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
+from dynamo.node.extensions.flush.quorum import ROUND_S_MAX, FlushQuorum
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import IncomingCall, Part
+from dynamo.rpc.messages.generations import GenerationHeld, RegionGeneration
+
+log = logging.getLogger(__name__)
+
+GENERATIONS_SENT_AT_ONCE: Final = 64
+
+AskRegion = Callable[[RegionId, RegionGeneration, float], Awaitable[GenerationHeld]]
+
+
+class Flusher(Part):
+    """Flushes buckets: removes all their keys by starting a new generation of each."""
+
+    def __init__(self, view: ClusterView, quorum: FlushQuorum, ask_region: AskRegion) -> None:
+        self._view = view
+        self._generations = view.generations
+        self._quorum = quorum
+        self._ask_region = ask_region
+        self._confirmed_numbers: dict[tuple[bytes, RegionId, bytes], int] = {}
+        self._flushed_count = 0
+
+    def metrics(self) -> Sequence[Metric]:
+        meaning = "buckets and databases that were flushed through this node"
+        return [Count("buckets_flushed", meaning, lambda: self._flushed_count)]
+
+    async def flush(self, buckets: Sequence[Bucket]) -> None:
+        """Remove all keys of some buckets.
+
+        Raises:
+            LevelTooLow: the cluster knows no generations yet.
+            BadRequest: too many buckets were flushed.
+            NotReady: too few nodes answer, or a region does not; nothing was removed.
+            OutcomeUnknown: a failure came after the flush had begun, and the flush may still take
+                effect.
+        """
+        self._check(buckets)
+        generations, encoded = self._generations, [*map(encode_bucket, buckets)]
+        shared, known = self._shared(encoded), [*map(generations.of, encoded)]
+        await self._store(known)
+        if (latest := [*map(generations.of, encoded)]) != known:
+            await self._store(latest)
+        self._check(buckets)
+        self._check_shared(encoded, shared)
+        try:
+            await self._store([*map(generations.after, latest)])
+            self._check_shared(encoded, shared)
+        except DynamoError as error:
+            raise OutcomeUnknown(
+                f"the flush may still take effect, so repeat it until it succeeds: {error}"
+            ) from error
+        self._flushed_count += len(buckets)
+        names = [b"/".join(bucket).decode(errors="replace") for bucket in buckets]
+        log.info("buckets were flushed", extra={"buckets": " ".join(names)})
+
+    def _check(self, buckets: Sequence[Bucket]) -> None:
+        view, known = self._view, self._generations.known
+        view.require(Feature.FLUSH)
+        for bucket in buckets:
+            view.regions.check_serves(encoded := encode_bucket(bucket))
+            if len(known) >= FLUSHED_BUCKETS_MAX and not (encoded in known or bucket in DATABASES):
+                raise BadRequest(
+                    f"{len(known)} different buckets were flushed, which is the most in the life"
+                    " of a cluster: delete the keys of this one, or use one of those again"
+                )
+
+    def _shared(self, buckets: Sequence[bytes]) -> list[Share | None]:
+        return [*map(self._view.regions.region_config.share_of, buckets)]
+
+    def _check_shared(self, buckets: Sequence[bytes], before: list[Share | None]) -> None:
+        if self._shared(buckets) != before:
+            raise NotReady("the regions of the bucket have just changed: try again")
+
+    async def _store(self, generations: Sequence[Generation]) -> None:
+        """Store buckets' generation numbers on a quorum in each region that shares the bucket."""
+        region_config = self._view.regions.region_config
+        abroad = [
+            self._store_in_region(region, shared, generation, sorted(shared.among))
+            for generation in generations
+            if (shared := region_config.share_of(generation.bucket))
+            for region in region_config.others(shared)
+        ]
+        await _all([self._quorum.store(generations), *abroad])
+
+    # -- other regions ---------------------------------------------------------------------------
+
+    async def _store_in_region(
+        self, region: RegionId, shared: Share, generation: Generation, among: Sequence[str] = ()
+    ) -> None:
+        region_config, (bucket, _, number) = self._view.regions.region_config, generation
+        try:
+            if not region_config.may_cross(shared.origin, region, [bucket]):
+                raise NotReady("the link is paused")
+            request = RegionGeneration(shared.origin, bucket, number, [*among])
+            held = await self._ask_region(region, request, ROUND_S_MAX + 1)
+            if held.number > number:
+                self._view.learn(_numbered(generation, held.number).to_fact())
+        except DynamoError as error:
+            raise NotReady(
+                f"a flush of {shared} needs the region {region_config.name_of(region)} (see `dynamo"
+                f" region status`): {error}"
+            ) from error
+        if number:
+            self._confirmed_numbers[shared.origin, region, bucket] = number
+
+    async def deliver(self, origin: bytes, region: RegionId, *, is_pass: bool) -> None:
+        """Send a region the generations of shared buckets. It may be new, or have missed a flush.
+
+        With `is_pass`, confirmed generations are sent too, since a region that joins again forgets
+        them.
+
+        Raises:
+            NotReady: the region has not confirmed them.
+        """
+        due = []
+        for bucket in self._generations.known:
+            shared, known = (
+                self._view.regions.region_config.share_of(bucket),
+                self._generations.of(bucket),
+            )
+            confirmed = 0 if is_pass else self._confirmed_numbers.get((origin, region, bucket), 0)
+            if known.number > confirmed and shared and shared.origin == origin:
+                due.append((shared, known))
+        for at in range(0, len(due), GENERATIONS_SENT_AT_ONCE):
+            some = due[at : at + GENERATIONS_SENT_AT_ONCE]
+            await _all([self._store_in_region(region, *one) for one in some])
+
+    async def answer(self, request: RegionGeneration, asked: IncomingCall) -> GenerationHeld:
+        """Store a bucket's generation number from another region, and reply with the highest.
+
+        A higher number empties the bucket (a *flush*, as in FLUSHDB). The number is stored on a
+        quorum only if a flush waits for the reply, or if this region does not serve the bucket yet.
+        Otherwise storing it on this node is enough: the flush that raised the number has either
+        reached its quorum here already, or has failed and guarantees nothing.
+        """
+        self._check_asker(request, asked)
+        generation = _numbered(self._generations.of(request.key), request.number)
+        if request.among or request.key.startswith(self._view.regions.region_config.closed):
+            await self._quorum.store([generation])
+        else:
+            self._view.learn(generation.to_fact())
+            if not self._generations.is_stored(request.key):
+                raise NotReady(f"{self._view.me} is still storing it")
+        self._check_asker(request, asked)
+        return GenerationHeld(self._generations.of(request.key).number)
+
+    def _check_asker(self, request: RegionGeneration, asked: IncomingCall) -> None:
+        region_config = self._view.regions.region_config
+        if not region_config.may_cross(request.origin, RegionId(asked.node), [request.key]):
+            raise NotReady(
+                f"{region_config.name} does not share that with this region now;"
+                " run `dynamo region share` there, or see `dynamo region status`"
+            )
+        if request.among and not {*region_config.others(region_config.shares[request.origin])} <= {
+            *request.among
+        }:
+            raise NotReady(f"{region_config.name} shares it with further regions")
+
+
+async def _all(steps: Sequence[Awaitable[None]]) -> None:
+    for error in await asyncio.gather(*steps, return_exceptions=True):
+        if error is not None:
+            raise error
+
+
+def _numbered(generation: Generation, number: int) -> Generation:
+    """A generation with the number that another region has sent. Raises `CodecError`."""
+    if not 0 <= number <= NUMBER_MAX:
+        raise ProtocolError(f"{number} is not the number of a generation")
+    return decode_generation(generation._replace(number=number).to_fact())

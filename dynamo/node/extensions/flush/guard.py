@@ -1,0 +1,121 @@
+"""Delays a reply until both nodes know of the same bucket flushes (`core/objects/generations.py`).
+
+The request itself is served as usual. Refusing it would also fail the keys of other buckets in its
+batch, and every sender would need a rule for the refusal.
+"""
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Any, Final
+
+from dynamo.core.cluster.facts import GENERATION, decode_fact
+from dynamo.core.ids import TAG_BYTE, NodeId, has_bucket
+from dynamo.core.objects.generations import decode_generation
+from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.gossip import Gossip
+from dynamo.node.membership.refill import Refill
+from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, EpochCheck, Reply, Request
+from dynamo.rpc.messages.generations import GenerationsStored, StoreGenerations
+from dynamo.rpc.server import Respond
+
+HELD_REPLIES_MAX: Final = 4096
+"""How many replies may be held back for one peer."""
+
+EXCHANGE_S_MAX: Final = 2.0
+
+_Outcome = Reply | DynamoError
+
+
+class GenerationGuard(Part):
+    """Stores the flushes that peers announce, and delays replies while the two nodes disagree."""
+
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, facts: FactStore, refill: Refill, gossip: Gossip
+    ) -> None:
+        self._view = view
+        self._generations = view.generations
+        self._fact_store = facts
+        self._gossip = gossip
+        self._refill = refill
+        self._tasks = ctx.tasks
+        self._held: dict[NodeId, list[tuple[Respond, _Outcome]]] = {}
+        facts.on_stored.append(view.generations.stored)
+
+    def handlers(self) -> Handlers:
+        return {StoreGenerations: self._store}
+
+    def _store(self, request: StoreGenerations, asked: IncomingCall) -> None:
+        async def answer() -> None:
+            try:
+                await self._save(one.bucket for one in heard)
+            except DynamoError as error:
+                asked.respond(error)
+            else:
+                asked.respond(GenerationsStored(not self._refill.is_over))
+
+        heard = [decode_generation(decode_fact(encoded)) for encoded in request.facts]
+        for generation in heard:
+            self._view.learn(generation.to_fact())
+        self._tasks.spawn(answer(), "storing generations")
+
+    async def _save(self, buckets: Iterable[bytes]) -> None:
+        for bucket in buckets:
+            if not self._generations.is_stored(bucket):
+                await self._fact_store.save_durably(GENERATION + bucket)
+
+    def guarded(self, request: Request[Any], asked: IncomingCall) -> IncomingCall:
+        """Wrap `asked` so that its reply waits if either node may have missed a bucket flush."""
+        # without an epoch, its reply counts towards no quorum
+        if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:
+            return asked
+        # Only replica requests can be cleared this early. A flush may become known while a
+        # forwarded write is being coordinated here.
+        if request.awaits is not Awaits.NOTHING and not self._may_differ(request):
+            return asked
+        return IncomingCall(asked.node, asked.deadline_s, partial(self._respond, request, asked))
+
+    def _may_differ(self, request: Any) -> bool:  # noqa: ANN401  the fence says what it has
+        generations, fence = self._generations, request.fence
+        if fence is EpochCheck.KEYS:
+            keys = request.keys
+        elif fence is EpochCheck.KEY:
+            keys = (request.key,)
+        elif has_bucket(prefix := getattr(request, "bucket", b"")):
+            keys = (prefix,)
+        else:  # all buckets of a partition are listed or copied
+            return bool(generations.known) and hasattr(request, "partition")
+        if not generations.known and TAG_BYTE not in b"".join(keys):
+            return False
+        return not all(map(generations.is_current, keys))
+
+    def _respond(self, request: Request[Any], asked: IncomingCall, outcome: _Outcome) -> None:
+        if not self._may_differ(request):
+            asked.respond(outcome)
+            return
+        try:
+            if asked.node not in self._held:
+                self._tasks.spawn(self._release(asked.node), "telling generations")
+            if len(held := self._held.setdefault(asked.node, [])) >= HELD_REPLIES_MAX:
+                raise Overloaded(f"{len(held)} replies wait for that")
+            held.append((asked.respond, outcome))
+        except DynamoError as error:
+            asked.respond(self._failure(asked.node, error))
+
+    async def _release(self, peer: NodeId) -> None:
+        """Send a peer's delayed replies, each after a gossip exchange begun since its delay."""
+        while held := self._held.pop(peer):
+            self._held[peer], failure = [], None
+            try:
+                await self._gossip.exchange(peer, EXCHANGE_S_MAX)
+                await self._save([*self._generations.known])
+            except DynamoError as error:
+                failure = self._failure(peer, error)
+            for respond, outcome in held:
+                respond(failure or outcome)
+
+    def _failure(self, peer: NodeId, error: DynamoError) -> OutcomeUnknown:
+        return OutcomeUnknown(f"{self._view.me} cannot compare flushes with {peer}: {error}")

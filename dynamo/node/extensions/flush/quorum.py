@@ -1,0 +1,120 @@
+"""Stores a bucket's new generation on enough nodes for a flush (`core/objects/generations.py`)."""
+
+import asyncio
+from collections.abc import Sequence, Set
+from typing import Final
+
+from dynamo.core.cluster.facts import encode_fact
+from dynamo.core.ids import NodeId, decode_bucket
+from dynamo.core.objects.generations import Generation
+from dynamo.core.quorums.requirements import QuorumRequirement, first_unmet, scaled_quorum
+from dynamo.core.reports.wording import list_nodes
+from dynamo.errors import DynamoError, NotReady, PlacementPassed, UnknownBucketType
+from dynamo.node.calls import Send, call
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gossip import Gossip
+from dynamo.rpc.messages.generations import StoreGenerations
+
+ROUND_S_MAX: Final = 3.0
+RETRY_S: Final = 0.1
+
+GRACE_S: Final = 0.25
+"""How long a flush also waits for nodes beyond its quorum, for requests with a lower R or W."""
+
+
+def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
+    """Whether a flush of an encoded bucket has its quorum without the `missing` nodes.
+
+    Raises:
+        BadRequest: its type is unknown, or its quorums exceed its `n_val`.
+    """
+    if not missing:
+        return True
+    if (properties := view.properties.of(names := decode_bucket(bucket))) is None:
+        raise UnknownBucketType(names.bucket_type)
+    read, write = properties.read_quorum(), properties.write_quorum()
+    needed, count = min(read.needed, write.needed), view.overrides.of(bucket, write.n)
+    for partition in range(view.ring.partitions):
+        preference = view.ring.preference_list(partition, write.n, count)
+        for replicas in preference.replica_sets:
+            # The `missing` nodes must be too few to form a read or write quorum on their own, and
+            # fewer than half of the replicas. In a sloppy quorum, any node can stand in for a
+            # replica.
+            too_many = min(scaled_quorum(needed, len(replicas), write.n), (len(replicas) + 1) // 2)
+            need = QuorumRequirement("R or W", too_many, among=None if write.sloppy else replicas)
+            if first_unmet([need], missing) is None:
+                return False
+    return True
+
+
+class FlushQuorum:
+    """Sends the generation numbers of flushed buckets to all nodes, and learns theirs."""
+
+    def __init__(self, view: ClusterView, send: Send, gossip: Gossip) -> None:
+        self._view = view
+        self._send = send
+        self._gossip = gossip
+        self._clock_s = asyncio.get_running_loop().time
+
+    async def store(self, generations: Sequence[Generation]) -> None:
+        """Wait until a flush quorum has stored these generations, and this node knows theirs.
+
+        Raises:
+            NotReady: too few nodes have confirmed them. Some may have stored them.
+            BadRequest: as for `can_spare`.
+        """
+        view, until_s = self._view, self._clock_s() + ROUND_S_MAX
+        buckets = [one.bucket for one in generations]
+        facts = [encode_fact(one.to_fact()) for one in generations if one.number]
+        while not (missing := self._missing(buckets, dict.fromkeys(view.reachable, False))):
+            try:
+                missing = await self._ask_all(buckets, facts, until_s)
+            except PlacementPassed:
+                missing = view.peers() or {view.me}
+            if not missing:
+                return
+            if self._clock_s() + RETRY_S >= until_s:
+                break
+            await asyncio.sleep(RETRY_S)
+        raise NotReady(
+            f"a flush needs more nodes: {list_nodes(missing)} did not confirm it, and could go on"
+            " serving the old keys (see `dynamo status`)"
+        )
+
+    def _missing(self, buckets: Sequence[bytes], may_lack: dict[NodeId, bool]) -> Set[NodeId]:
+        """The nodes that are silent or may lack data; empty if the flush can do without them."""
+        view = self._view
+        nodes = {view.me, *view.peers(), *view.placement.members} - view.removed_members()
+        if nodes <= may_lack.keys():
+            return set()
+        missing = {node for node in nodes if may_lack.get(node, True)}
+        return set() if all(can_spare(view, one, missing) for one in buckets) else missing
+
+    async def _ask_all(
+        self, buckets: Sequence[bytes], facts: list[bytes], until_s: float
+    ) -> Set[NodeId]:
+        """Send the generations to each reachable node once. Returns the nodes still needed."""
+        view, may_lack = self._view, dict[NodeId, bool]()
+        request = StoreGenerations(facts, view.ring.epoch)
+
+        async def ask(node: NodeId) -> None:
+            try:
+                stored = await call(self._send, node, request, until_s - self._clock_s())
+                if node != view.me:
+                    await self._gossip.exchange(node)
+            except DynamoError:
+                return
+            may_lack[node] = stored.may_lack
+
+        pending = {asyncio.create_task(ask(node)) for node in sorted(view.reachable)}
+        try:
+            while pending and self._clock_s() < until_s:
+                _, pending = await asyncio.wait(pending, timeout=GRACE_S)
+                if pending and not self._missing(buckets, may_lack):
+                    break
+        finally:
+            for task in pending:
+                task.cancel()
+        if view.ring.epoch != request.epoch:
+            raise PlacementPassed("the placement has changed")
+        return self._missing(buckets, may_lack)

@@ -1,0 +1,134 @@
+"""Frees the disk space of keys that a flush (FLUSHDB) has deleted (`core/objects/generations.py`).
+
+These keys form two ranges in each partition, so the work does not depend on what else is stored. No
+value is read, no tombstone is written, and no other node is asked. The chunks of large collections
+are freed after their root records (`chunks/upkeep.py`), and a bucket counts as swept once they are
+gone too.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Mapping, Sequence
+from functools import partial
+from itertools import compress
+from typing import Final
+
+from dynamo.core.cluster.facts import GENERATION, Fact
+from dynamo.core.ids import TAG_START, generation_tag
+from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.errors import DynamoError
+from dynamo.node.calls import committed, committed_step
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Job, Part
+from dynamo.node.stores.stores import Stores
+from dynamo.storage.chunks.rows import storage_key_in
+from dynamo.storage.engine import OnCommit
+from dynamo.storage.ranges import DroppedPage, Range, drop_page
+from dynamo.storage.records import after_prefix, partition_prefix
+from dynamo.storage.tables import Table
+
+log = logging.getLogger(__name__)
+
+PAUSE_S: Final = 1.0
+"""The pause before flushed keys are removed from disk, so that several flushes share one sweep."""
+
+KEYS_PER_UNIT: Final = 8
+KEYS_PER_S_MIN: Final = 4000
+"""The minimum rate of a sweep, however slow requests are. It takes a few per cent of a core."""
+
+
+class GenerationSweeper(Part):
+    """Removes a flushed bucket's old keys from the disk.
+
+    It also rechecks one flushed bucket per second, for writes that arrived late.
+    """
+
+    def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores) -> None:
+        self._generations = view.generations
+        self._partitions = view.ring.partitions
+        self._engine = stores.engine
+        self._objects = stores.objects
+        self._trees = stores.trees
+        self._pacer = ctx.pacer
+        self._swept_below: dict[bytes, int] = {}
+        self._buckets_to_recheck = deque[bytes]()
+        self._is_needed = asyncio.Event()
+        self._dropped = 0
+        view.on_change.append(self._on_fact)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"flushed keys": self.step}
+
+    def metrics(self) -> Sequence[Metric]:
+        waiting = "flushed buckets whose old keys are still being removed from the disk"
+        return [
+            Count("flushed_keys_dropped", "flushed keys removed from disk", lambda: self._dropped),
+            Gauge("flushed_buckets_waiting", waiting, lambda: len(self._due())),
+        ]
+
+    def _on_fact(self, fact: Fact) -> None:
+        if fact.name[:1] == GENERATION:
+            self._is_needed.set()
+
+    def _due(self) -> list[bytes]:
+        known = self._generations.known.values()
+        return [one.bucket for one in known if one.number != self._swept_below.get(one.bucket, 0)]
+
+    async def step(self) -> None:
+        """Sleep, then remove the old keys of newly flushed buckets and recheck an older one."""
+        await self._is_needed.wait()
+        await asyncio.sleep(PAUSE_S)
+        self._buckets_to_recheck = self._buckets_to_recheck or deque(self._generations.known)
+        try:
+            for bucket in dict.fromkeys([*self._due(), self._buckets_to_recheck.popleft()]):
+                below = self._generations.flushed_below(bucket)
+                if not below or await self._sweep(bucket, below):
+                    self._swept_below[bucket] = below
+                await asyncio.sleep(0)
+        except DynamoError as error:
+            log.warning("flushed keys could not be removed yet", extra={"reason": str(error)})
+
+    async def _sweep(self, bucket: bytes, below: int) -> bool:
+        """Drop a bucket's keys of generations before `below`. Returns whether all are gone."""
+        # Keys of generation 0 have no tag, so they sort both before and after the tagged keys.
+        before = bucket, bucket + generation_tag(below)
+        behind = after_prefix(bucket + TAG_START) or b"", after_prefix(bucket) or b""
+        prefixes = map(partition_prefix, range(self._partitions))
+        ranges = [(one + start, one + stop) for one in prefixes for start, stop in (before, behind)]
+        for bounds in ranges:
+            if self._objects.has_lost and self._generations.flushed_below(bucket) >= below:
+                await committed(partial(self._objects.drop_lost, *bounds))
+        is_whole = True
+        steps = self._engine.steps
+        for bounds in compress(
+            ranges, await steps.run(self._engine.may_hold, Table.OBJECTS, ranges)
+        ):
+            rest: Range | None = Range(*bounds)
+            while rest:
+                _, kept, rest = await self._drop(rest, bucket, below)
+                is_whole &= not kept
+        return is_whole and not await steps.run(self._has_chunks, ranges)
+
+    def _has_chunks(self, ranges: Sequence[tuple[bytes, bytes]]) -> bool:
+        return any(
+            start <= (storage_key_in(*row) or b"") < stop  # a row key may hold a truncated key
+            for start, stop in compress(ranges, self._engine.may_hold(Table.CHUNKS, ranges))
+            for row in self._engine.scan(Table.CHUNKS, start, stop, 1)
+        )
+
+    async def _drop(self, storage_keys: Range, bucket: bytes, below: int) -> DroppedPage:
+        def drop(on_done: OnCommit) -> DroppedPage:
+            # The generation number drops when the bucket becomes shared.
+            if self._generations.flushed_below(bucket) >= below:
+                return drop_page(self._objects, self._trees, storage_keys, on_done)
+            on_done(None)
+            return DroppedPage(0, 0, None)
+
+        page = await committed_step(self._engine.steps, drop)
+        self._dropped += page.keys
+        if page.keys and not self._objects.space.is_short:
+            units, rate_min = page.keys / KEYS_PER_UNIT, KEYS_PER_S_MIN / KEYS_PER_UNIT
+            await self._pacer.admit(units, rate_min=rate_min)
+        return page

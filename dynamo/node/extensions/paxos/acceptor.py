@@ -1,0 +1,147 @@
+"""The Paxos acceptor of a replica: makes promises, and refuses requests that would break them."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from dynamo.core.ids import NodeId
+from dynamo.core.versioning.stamps import INSTANT_US_MAX, instant_of, term_of
+from dynamo.errors import BadRequest, DynamoError, NotReady, Outranked, ProtocolError, StorageError
+from dynamo.node.calls import Send, call, committed
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handler, Handlers, IncomingCall, Job, Part, answered_by
+from dynamo.node.stores.stores import Stores
+from dynamo.rpc.messages.paxos import Promised, ReadPromises
+from dynamo.rpc.messages.replicas import ReplicaGet
+from dynamo.storage.level_lock import LevelLock
+
+FETCH_S_MAX: Final = 2.0
+RETRY_S: Final = 0.5
+
+
+class Acceptor(Part):
+    """Checks the ballots of reads and the stamps of writes. Keys are encoded.
+
+    Attributes:
+        coordinators: by partition, the node that has last read under the promised term.
+    """
+
+    def __init__(
+        self, view: ClusterView, stores: Stores, level_lock: LevelLock, send: Send
+    ) -> None:
+        self.promises = stores.promises
+        self.coordinators: dict[int, NodeId] = {}
+        self._view = view
+        self._partition_of = view.ring.partition_of
+        self._refill = stores.refill
+        self._lock = level_lock
+        self._send = send
+        # The partitions and nodes whose promises the current refill has fetched.
+        self._fetched_promises: set[tuple[int, NodeId]] = set()
+
+    def handlers(self) -> Handlers:
+        return {ReadPromises: answered_by(lambda request: self.promised(request.partitions))}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"lost promises": self._fetch_lost}
+
+    # -- reads and writes ------------------------------------------------------------------------
+
+    def admits(self, key: bytes, ballot: bytes) -> bool:
+        """Whether a read with this ballot may be answered now."""
+        if term := term_of(ballot):
+            return self.promises.has_promised(self._partition_of(key), term, instant_of(ballot))
+        return instant_of(ballot) > self.promises.floor_us
+
+    def holds_back(self, request: ReplicaGet, asked: IncomingCall, handle: Handler) -> bool:
+        """Whether a read waits until its ballot is promised. If so, `handle` is called later."""
+        if not (term := term_of(request.ballot)):
+            return False
+        promises, partition = self.promises, self._partition_of(request.key)
+        floor_us = min(instant_of(request.ballot), INSTANT_US_MAX)
+        if term < promises.terms[partition] or floor_us < promises.floor_us:
+            return False
+        self.coordinators[partition] = asked.node
+        if promises.has_promised(partition, term, floor_us):
+            return False
+        promises.promise({partition: term}, floor_us, partial(_resume, request, asked, handle))
+        return True
+
+    def check_write(self, key: bytes, stamp: bytes) -> None:
+        """Check that this replica may acknowledge a write.
+
+        Raises:
+            Outranked: it has promised a higher term, or a floor that a SET is not above.
+            NotReady: it has lost its promises with its disk, and not got them back yet.
+        """
+        if term := term_of(stamp):
+            if term < self.promises.terms[self._partition_of(key)]:
+                raise Outranked
+        elif instant_of(stamp) <= self.promises.floor_us:
+            raise Outranked
+        if not (self._refill.is_over or self.knows_promises(key)):
+            raise NotReady(f"{self._view.me} has lost its disk, and is being refilled")
+
+    def knows_promises(self, key: bytes) -> bool:
+        """Whether this node has all its Paxos promises for a key, even if it has lost its disk."""
+        if not self._refill.may_lack(key):
+            return True
+        view, partition = self._view, self._partition_of(key)
+        others = view.peers().intersection(view.primaries(key))
+        return bool(others) and all((partition, node) in self._fetched_promises for node in others)
+
+    # -- the promises of others ------------------------------------------------------------------
+
+    def promised(self, partitions: Sequence[int]) -> Promised:
+        """The terms that this node has promised for these partitions, and its floor for SETs.
+
+        Raises:
+            BadRequest: a partition does not exist.
+        """
+        terms = self.promises.terms
+        if not all(0 <= partition < len(terms) for partition in partitions):
+            raise BadRequest(f"partitions are 0 to {len(terms) - 1}")
+        return Promised([terms[partition] for partition in partitions], self.promises.floor_us)
+
+    async def fetch(self, source: NodeId, partitions: Sequence[int]) -> None:
+        """Adopt another node's promises. A replica must do so when it copies that node's keys.
+
+        Raises:
+            DynamoError: that node or the disk failed.
+        """
+        if self._lock.level < ReadPromises.level:
+            return
+        request = ReadPromises(list(partitions), self._view.ring.epoch)
+        theirs = await call(self._send, source, request, FETCH_S_MAX)
+        if len(theirs.terms) != len(partitions):
+            raise ProtocolError("not a term for each partition")
+        if theirs.floor_us or any(theirs.terms):
+            terms = dict(zip(partitions, theirs.terms, strict=True))
+            await committed(partial(self.promises.promise, terms, theirs.floor_us))
+        if not self._refill.is_over:
+            self._fetched_promises.update((partition, source) for partition in partitions)
+
+    async def _fetch_lost(self) -> None:
+        """Fetch the promises that were lost with the disk.
+
+        This node can then acknowledge stamped writes during its refill, which can take an hour.
+        """
+        for source in await self._refill.sources():
+            shared = self._refill.partitions_of(source)
+            if left := [one for one in shared if (one, source) not in self._fetched_promises]:
+                with suppress(DynamoError):
+                    await self.fetch(source, left)
+        if self._refill.is_over:
+            self._fetched_promises.clear()
+        await asyncio.sleep(RETRY_S)
+
+
+def _resume(
+    request: ReplicaGet, asked: IncomingCall, handle: Handler, error: StorageError | None
+) -> None:
+    try:
+        handle(request, asked) if error is None else asked.respond(error)
+    except DynamoError as refusal:
+        asyncio.get_running_loop().call_soon(asked.respond, refusal)

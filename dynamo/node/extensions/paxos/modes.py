@@ -1,0 +1,120 @@
+"""Decides whether an update is ordered, or merged with concurrent updates of its key."""
+
+import enum
+from typing import Final
+
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_settings import DATABASES
+from dynamo.core.cluster.facts import LEVEL, PROPERTIES, REGIONS, TYPE, Fact
+from dynamo.core.cluster.features import Feature
+from dynamo.core.datatypes.operations import (
+    ObjectOperation,
+    Update,
+    has_one_winner,
+    is_consistent,
+    only_overwrites,
+)
+from dynamo.core.ids import Key, encode_bucket
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, are_majorities
+from dynamo.errors import BadRequest, QuorumTooLarge
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.objects import ObjectStore
+
+_DATABASES: Final = frozenset(DATABASES)
+
+
+class UpdateMode(enum.Enum):
+    """How an update is applied: whether it gets an ordering stamp, and needs a Paxos term.
+
+    Attributes:
+        MERGE: the update is merged with concurrent updates, as in a CRDT.
+        CLAIM: like MERGE, for a conditional write with one winner, such as SET NX. It needs a Paxos
+            term, which keeps it from succeeding concurrently with an ordered update while a new
+            feature level or new bucket properties spread through the cluster.
+        OVERWRITE: a plain SET in an ordered (linearizable) database.
+        ORDERED: any other update in an ordered database, and each in a consistent bucket.
+    """
+
+    MERGE = False, False
+    CLAIM = False, True
+    OVERWRITE = True, False
+    ORDERED = True, True
+
+    def __init__(self, is_stamped: bool, needs_term: bool) -> None:
+        self.is_stamped = is_stamped
+        self.needs_term = needs_term
+
+
+class UpdateModes:
+    """Tracks which Redis databases are ordered (their updates are linearizable).
+
+    That depends on the feature level, the database's properties, and whether it is shared with
+    other regions.
+
+    Attributes:
+        ordered: the databases whose updates are ordered, by type and name.
+        linearizable: the databases that have the property `linearizable_reads`.
+    """
+
+    def __init__(self, view: ClusterView, objects: ObjectStore, level_lock: LevelLock) -> None:
+        self._view = view
+        self._lock = level_lock
+        self._renew_actor = objects.minter.renew
+        self.ordered: dict[tuple[bytes, bytes], Properties] = {}
+        self.linearizable: set[tuple[bytes, bytes]] = set()
+        view.on_change.append(self._on_fact)
+
+    def of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
+        """The mode of an update with these quorums.
+
+        Raises:
+            BadRequest: the update cannot keep the promise of a consistent bucket.
+        """
+        # The operation decides, since a coordinator may not have heard of the bucket's type yet.
+        for only in update.operations[:1]:
+            if isinstance(only, ObjectOperation) and is_consistent(only):
+                if not are_majorities(read, write):
+                    raise BadRequest("a consistent bucket needs strict majority quorums")
+                return UpdateMode.ORDERED
+        bucket = key[:2]
+        if bucket in self.ordered and are_majorities(read, write):
+            overwrites = all(map(only_overwrites, update.operations))
+            return UpdateMode.OVERWRITE if overwrites else UpdateMode.ORDERED
+        if self.claims_need_terms(key) and any(map(has_one_winner, update.operations)):
+            return UpdateMode.CLAIM
+        return UpdateMode.MERGE
+
+    def claims_need_terms(self, key: Key) -> bool:
+        """Whether conditional writes of this key need a term.
+
+        They do once this node is prepared for the level of ordering. All nodes are prepared before
+        the first of them orders an update.
+        """
+        return key[:2] in _DATABASES and self._lock.level >= Feature.ORDERING.level
+
+    def _on_fact(self, fact: Fact) -> None:
+        if fact.name[:1] not in (LEVEL, PROPERTIES, TYPE, REGIONS):
+            return
+        view, before = self._view, self.ordered
+        known = {one: its for one in DATABASES if (its := view.properties.of(one)) is not None}
+        self.linearizable = {one for one, its in known.items() if its.linearizable_reads}
+        self.ordered = {
+            database: properties
+            for database, properties in known.items()
+            if view.level >= Feature.ORDERING.level
+            and _has_majorities(properties)
+            and view.regions.region_config.share_of(encode_bucket(database)) is None
+        }
+        if before.keys() - self.ordered.keys():
+            # A database is no longer ordered, so write under a new actor. With the old actor, a
+            # merged increment could build on the increments of an ordered update that later loses
+            # to a higher stamp.
+            self._renew_actor()
+
+
+def _has_majorities(properties: Properties) -> bool:
+    try:
+        return are_majorities(properties.read_quorum(), properties.write_quorum())
+    except QuorumTooLarge:
+        return False

@@ -1,0 +1,252 @@
+"""A coordinator's side of the ordering: the terms that it holds, and the ballots of its updates.
+
+A term is not a lease. Each update reads a majority, and so finds out if its term is over.
+
+A new term makes replicas refuse the writes of the old one, whose outcome is then unknown. So a node
+first asks the others to end their terms, and waits for their updates. This only avoids errors;
+correctness does not depend on it.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from dynamo.core.ids import NodeId
+from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.versioning import stamps
+from dynamo.errors import NotReady, StorageError
+from dynamo.node.calls import Send, call_all, committed
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.paxos.acceptor import Acceptor
+from dynamo.node.extensions.paxos.rename_locks import Holds
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.rpc.messages.paxos import EndTerm, Promised
+from dynamo.storage.objects import ObjectStore
+
+FLOOR_LAG_US: Final = 10_000_000
+"""The step by which the *floor* rises. Replicas refuse plain SETs stamped at or before the floor.
+
+The floor is a time. Before an update that may delete its key, the floor is raised until it is one
+to two steps behind the cluster time.
+"""
+
+HANDOVER_S_MAX: Final = 0.5
+
+FAILED_KEYS_MAX: Final = 256
+"""The most keys with a failed last write that a Paxos term tracks. With more, the term ends."""
+
+
+class CannotCoordinate(NotReady):
+    """This node cannot store its own promise, so the next primary has to coordinate."""
+
+
+class Term:
+    """A Paxos term in which this node coordinates the ordered updates of a partition.
+
+    Attributes:
+        name: the term's encoding in stamps.
+        last_stamps: by key, the last stamp written in this term. Kept while the key has updates in
+            flight, or is among `failed_keys`.
+        failed_keys: the keys whose last write was not acknowledged, so that a read may miss it.
+        holds: the keys that are being renamed.
+        is_over: no further update may be stamped in it.
+    """
+
+    def __init__(self, partition: int, name: bytes) -> None:
+        self.partition = partition
+        self.name = name
+        self.last_stamps: dict[bytes, bytes] = {}
+        self.holds = Holds()
+        self.is_over = False
+        self.failed_keys: set[bytes] = set()
+        self._running_updates: dict[bytes, int] = {}
+        self._on_idle: dict[NodeId, Callable[[], None]] = {}
+
+    def enter(self, key: bytes) -> None:
+        """Count an update of `key` as running in this term, from the start of its read."""
+        self._running_updates[key] = self._running_updates.get(key, 0) + 1
+
+    def leave(self, key: bytes) -> None:
+        """Count an update of `key` as ended. After the last one, call the callbacks of `end`."""
+        if others := self._running_updates.pop(key) - 1:
+            self._running_updates[key] = others
+            return
+        if key not in self.failed_keys:
+            self.last_stamps.pop(key, None)
+        elif len(self.failed_keys) > FAILED_KEYS_MAX:
+            self.is_over = True
+        while self._on_idle and not self._running_updates:
+            self._on_idle.popitem()[1]()
+
+    def end(self, successor: NodeId, on_idle: Callable[[], None]) -> None:
+        """End this term for new updates, and call `on_idle` when the running ones have ended."""
+        self.is_over = True
+        if given_up := self._on_idle.pop(successor, None):
+            given_up()
+        if self._running_updates:
+            self._on_idle[successor] = on_idle
+        else:
+            on_idle()
+
+
+class Terms(Part):
+    """The terms in which this process coordinates ordered updates. Keys are encoded."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        objects: ObjectStore,
+        send: Send,
+        acceptor: Acceptor,
+    ) -> None:
+        self.acceptor = acceptor
+        self._view = view
+        self._promises = acceptor.promises
+        self._partition_of = view.ring.partition_of
+        self._send = send
+        self._passed_ms = time.passed_ms
+        self._clock_s = asyncio.get_running_loop().time
+        self._cluster_name = ctx.cluster.name
+        self._cluster = b""
+        self._process = self._serial = stamps.first_serial(objects.minter.actor)
+        self._offset_us = 0
+        self._terms: dict[int, Term] = {}
+        self._locks: dict[int, asyncio.Lock] = {}
+        self._terms_begun = 0
+        self._has_disk_failed = False
+        view.on_placement.insert(0, self._on_placement)  # first, before waiting requests resume
+
+    def handlers(self) -> Handlers:
+        return {EndTerm: self._end}
+
+    def metrics(self) -> Sequence[Metric]:
+        return [
+            Gauge(
+                "coordinated_partitions",
+                "partitions whose ordered requests this node coordinates",
+                lambda: sum(map(self.is_current, self._terms.values())),
+            ),
+            Count(
+                "coordinator_changes",
+                "times that this node became the coordinator of a partition",
+                lambda: self._terms_begun,
+            ),
+        ]
+
+    def _on_placement(self) -> None:
+        self._cluster = stamps.cluster_tag(self._cluster_name, self._view.placement.born_ms)
+        for term in self._terms.values():
+            term.is_over |= self._view.me not in self._view.placement.replicas[term.partition]
+
+    # -- ballots and stamps ----------------------------------------------------------------------
+
+    def current_term(self, key: bytes) -> Term | None:
+        """The term in which this node coordinates a key, as far as it knows."""
+        term = self._terms.get(self._partition_of(key))
+        return term if term is not None and self.is_current(term) else None
+
+    def current_term_number(self, key: bytes) -> int:
+        """The number of the term in which this node coordinates a key; 0 if there is none."""
+        return stamps.term_number(term.name) if (term := self.current_term(key)) else 0
+
+    def is_current(self, term: Term) -> bool:
+        """Whether this node has neither ended a term nor heard of a higher one."""
+        return not term.is_over and self._promises.terms[term.partition] == term.name
+
+    def ballot_in(self, term: Term, *, may_delete: bool = True) -> bytes:
+        """The ballot for an ordered update; b"" if `prepare` must be called first.
+
+        Only an update that may delete its key raises the floor, the time up to which replicas
+        refuse the stamps of plain SETs (`FLOOR_LAG_US`). Each rise costs the replicas a disk flush.
+        """
+        floor_us = self._floor_us() if may_delete else self._promises.floor_us
+        if not self._promises.has_promised(term.partition, term.name, floor_us):
+            return b""
+        return stamps.term_ballot(self._cluster, floor_us, term.name)
+
+    def set_ballot(self) -> bytes:
+        """The ballot of a plain SET.
+
+        If the floor is ahead of the time, as after clocks were set back, ballots continue above the
+        floor.
+        """
+        clock_us = int(self._clock_s() * 1e6)
+        instant_us = max(1000 * self._passed_ms(), clock_us + self._offset_us)
+        if instant_us <= self._promises.floor_us:
+            instant_us = self._promises.floor_us + FLOOR_LAG_US
+            self._offset_us = instant_us - clock_us
+        return stamps.set_ballot(self._cluster, instant_us)
+
+    def stamp(self, base: bytes, ballot: bytes) -> bytes:
+        """A new stamp above `base`, for an update that has read with `ballot`."""
+        self._serial += 1
+        return stamps.stamp_after(base, ballot, self._serial)
+
+    def _floor_us(self) -> int:
+        by_time_us = (1000 * self._passed_ms() // FLOOR_LAG_US - 1) * FLOOR_LAG_US
+        return max(by_time_us, self._promises.floor_us)
+
+    # -- a change of coordinator -----------------------------------------------------------------
+
+    async def prepare(self, key: bytes) -> None:
+        """Begin a term for a key unless this node holds one, and store this node's promise.
+
+        Raises:
+            CannotCoordinate: the disk takes no promise.
+            Overloaded: too much waits for the disk.
+        """
+        partition = self._partition_of(key)
+        async with self._locks.setdefault(partition, asyncio.Lock()):
+            floor_us = 0
+            if (term := self.current_term(key)) is None:
+                if self._has_disk_failed:  # try the disk before another node's term is ended
+                    await self._promise({}, 0)
+                highest, floor_us = await self._end_others(key, partition)
+                term = Term(partition, stamps.term_after(highest, self._process))
+                self._terms[partition] = term
+                self._terms_begun += 1
+            if not self.ballot_in(term):
+                floor_us = max(floor_us, self._floor_us())
+                await self._promise({partition: term.name}, floor_us)
+
+    async def _promise(self, terms: dict[int, bytes], floor_us: int) -> None:
+        try:
+            await committed(partial(self._promises.promise, terms, floor_us))
+        except StorageError as error:
+            self._has_disk_failed = True
+            raise CannotCoordinate(f"{self._view.me} cannot coordinate: {error}") from error
+        self._has_disk_failed = False
+
+    async def _end_others(self, key: bytes, partition: int) -> tuple[bytes, int]:
+        """Ask the primaries and the last coordinator to end their Paxos terms for a partition.
+
+        Lagging nodes are skipped. Returns the highest term and the highest floor for SET stamps
+        (`FLOOR_LAG_US`) that any answering node has promised.
+        """
+        view = self._view
+        nodes = {view.me, *view.primaries(key), self.acceptor.coordinators.get(partition, view.me)}
+        nodes -= view.lagging - {view.me}
+        requests = dict.fromkeys(sorted(nodes & view.reachable), EndTerm(partition))
+        replies = await call_all(self._send, requests, HANDOVER_S_MAX)
+        told = [one for one in replies.values() if isinstance(one, Promised)]
+        told.append(self.acceptor.promised([partition]))
+        return max(term for one in told for term in one.terms), max(one.floor_us for one in told)
+
+    def _end(self, request: EndTerm, asked: IncomingCall) -> None:
+        def answer() -> None:
+            asked.respond(self.acceptor.promised([request.partition]))
+
+        if (term := self._terms.get(request.partition)) is None:
+            answer()
+        else:
+            term.end(asked.node, answer)
+
+    def on_write_refused(self, key: bytes, stamp: bytes) -> None:
+        """A replica has refused a write. End the current term if the write belongs to it."""
+        if (term := self.current_term(key)) is not None and term.name == stamps.term_of(stamp):
+            term.is_over = True

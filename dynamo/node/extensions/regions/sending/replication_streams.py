@@ -1,0 +1,131 @@
+"""Keeps an outbox, anti-entropy and sync barriers for each shared bucket and other region."""
+
+import math
+from collections.abc import Collection, Iterator
+
+from dynamo.core.regions.region_config import RegionId, Share
+from dynamo.errors import NotReady
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.flush.flusher import Flusher
+from dynamo.node.extensions.regions.sending.anti_entropy import RegionAntiEntropy
+from dynamo.node.extensions.regions.sending.outbox import Outbox
+from dynamo.node.extensions.regions.sending.sync_barriers import SyncBarriers
+from dynamo.node.extensions.regions.services import Site
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.tasks import Tasks
+from dynamo.rpc.messages.regions import Delivered, Passes, ReadDelivered, ReadPasses
+
+_TASKS_MAX = 100
+
+
+class ReplicationChannel:
+    """The outbox, anti-entropy and sync barriers that send one shared bucket to one region.
+
+    Attributes:
+        number: a random id that distinguishes it from earlier channels, also across restarts.
+    """
+
+    def __init__(
+        self, ctx: NodeContext, site: Site, flusher: Flusher, share: Share, region: RegionId
+    ) -> None:
+        self.number = ctx.rng.getrandbits(63)
+        self.tasks = Tasks(tasks_max=_TASKS_MAX)
+        self.outbox = Outbox(ctx, site, share.origin, region, self.tasks)
+        self.anti_entropy = RegionAntiEntropy(ctx, site, flusher, share, region, self.outbox)
+        self.barriers = SyncBarriers(
+            ctx, site.view, site.local, site.link, share.origin, region, self.outbox
+        )
+        self.tasks.repeat(self.outbox.step, "outbox for a region")
+        self.tasks.repeat(self.anti_entropy.step, "comparing with a region")
+        self.tasks.repeat(self.barriers.step, "flushing to a region")
+
+
+class ReplicationChannels(Part):
+    """This node's replication channels: one per shared bucket and region in the region config."""
+
+    def __init__(self, ctx: NodeContext, site: Site, time: ClusterTime, flusher: Flusher) -> None:
+        self._ctx = ctx
+        self._site = site
+        self._time = time
+        self._flusher = flusher
+        self._keys_max = ctx.config.link_queue_keys_max
+        self._channels: dict[tuple[bytes, RegionId], ReplicationChannel] = {}
+        self._outboxes: list[tuple[bytes, Outbox]] = []
+
+    def handlers(self) -> Handlers:
+        return {
+            ReadPasses: answered_by(self._passes),
+            ReadDelivered: answered_by(lambda asked: Delivered(self._delivered_ms(asked.region))),
+        }
+
+    def __iter__(self) -> Iterator[ReplicationChannel]:
+        return iter(self._channels.values())
+
+    def follow_config(self) -> list[Tasks]:
+        """Make the channels match the region config. Returns the dropped channels' tasks."""
+        region_config, before = self._site.local.config, self._channels
+        self._channels = {
+            (origin, region): before.pop((origin, region))
+            if (origin, region) in before
+            else ReplicationChannel(self._ctx, self._site, self._flusher, share, region)
+            for origin, share in region_config.shares.items()
+            for region in region_config.others(share)
+        }
+        self._outboxes = []
+        for (origin, region), channel in self._channels.items():
+            channel.outbox.keys_max = max(self._keys_max // len(self.to_region(region)), 1)
+            self._outboxes.append((region_config.shares[origin].prefix, channel.outbox))
+        return [channel.tasks for channel in before.values()]
+
+    def of(self, origin: bytes, region: str) -> ReplicationChannel:
+        """The channel that replicates the shared bucket with the id `origin` to a region.
+
+        Raises:
+            NotReady: there is none.
+        """
+        channel = self._channels.get((origin, RegionId(region)))
+        if channel is None:
+            raise NotReady(f"{self._site.view.me} has not heard of that share")
+        return channel
+
+    def to_region(self, region: str) -> list[ReplicationChannel]:
+        """The channels that replicate shared buckets to a region."""
+        return [channel for (_, other), channel in self._channels.items() if other == region]
+
+    def enqueue(self, keys: Collection[bytes]) -> None:
+        """Queue the encoded keys of writes that this node has coordinated and holds itself."""
+        for prefix, outbox in self._outboxes:
+            for key in keys:
+                if key.startswith(prefix):
+                    outbox.enqueue(key)
+
+    def enqueue_detached(self, key: bytes) -> None:
+        """Request a full comparison for a key written or restored here without a local copy."""
+        now_s = self._ctx.clock_s()
+        for prefix, outbox in self._outboxes:
+            if key.startswith(prefix):
+                outbox.require_resync(now_s, now_s + self._ctx.cluster.stragglers_s_max)
+
+    def lag_s(self, region: str) -> float:
+        """The age of the oldest write that a region may lack; infinite if that is unknown."""
+        return max((channel.outbox.lag_s for channel in self.to_region(region)), default=0.0)
+
+    def _delivered_ms(self, region: str) -> int:
+        lag_s = self.lag_s(region)
+        if lag_s == math.inf or not self.to_region(region):
+            return 0
+        return self._time.now_ms() - math.ceil(1000 * lag_s)
+
+    def _passes(self, request: ReadPasses) -> Passes:
+        channel = self.of(request.origin, request.region)
+        comparing = channel.anti_entropy
+        comparing.request_passes(request.wanted)
+        has_hints = not self._site.stores.hints.is_empty
+        return Passes(
+            channel.number,
+            comparing.passes_begun,
+            comparing.passes_done,
+            has_hints,
+            comparing.obstacle,
+        )

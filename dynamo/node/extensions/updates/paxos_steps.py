@@ -1,0 +1,194 @@
+"""The Paxos steps of an ordered update. Rule numbers refer to `../paxos/__init__.py`.
+
+An update has no effect until it gets its ordering stamp. So any obstacle before that raises
+`Outranked`, and `update.py` retries the update, perhaps at another coordinator.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from dynamo.core.datatypes.operations import NEVER_DELETING, CheckVersion, Hold, Update
+from dynamo.core.encoding.codec import stamp_of
+from dynamo.core.ids import Actor, NodeId
+from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
+from dynamo.core.versioning.stamps import OrderPosition, cluster_of, highest_stamps, is_own, term_of
+from dynamo.errors import DeadlineExceeded, DynamoError, Outranked
+from dynamo.node.extensions.paxos.terms import Term, Terms
+from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.requests.phases import QUEUED
+
+PAUSE_S_MIN: Final = 0.002
+PAUSE_S_MAX: Final = 0.2
+
+PREPARE_S_MAX: Final = 1.0
+"""The longest wait for a Paxos ballot. The update is then rerouted, as this node may be slow."""
+
+
+class Unreplicated(Outranked):
+    """A majority must store the state that an update has found before it is replaced (rule 7)."""
+
+    def __init__(self, found: Siblings) -> None:
+        super().__init__()
+        self.found = found
+
+
+def take_ballot(terms: Terms, request: AnyUpdateRequest) -> bool:
+    """Give a key request its ballot, if it needs one. False if `await_ballot` is needed."""
+    attempt = request.attempt
+    if request.mode.needs_term:
+        if (term := terms.current_term(request.encoded)) is None:
+            return False
+        operations = request.change.operations
+        may_delete = not NEVER_DELETING.issuperset(map(type, operations))
+        attempt.read_condition = terms.ballot_in(term, may_delete=may_delete)
+        if operations and type(operations[0]) is Hold:
+            attempt.hold = operations[0]
+        if not attempt.read_condition or (term.holds.by_key and _is_locked_by_other(request, term)):
+            return False
+        attempt.term = term
+        term.enter(request.encoded)
+    elif request.mode.is_stamped:
+        attempt.read_condition = terms.set_ballot()
+    return True
+
+
+async def await_ballot(terms: Terms, request: AnyUpdateRequest) -> None:
+    """As `take_ballot`, but first begin a term or store a promise if necessary."""
+    if take_ballot(terms, request):
+        return
+    until_s = asyncio.get_running_loop().time() + PREPARE_S_MAX
+    try:
+        async with asyncio.timeout_at(min(request.deadline_s, until_s)):
+            await terms.prepare(request.encoded)
+    except TimeoutError:
+        raise Outranked("the coordinator waits for its disk or its peers") from None
+    if not take_ballot(terms, request):
+        raise Outranked
+
+
+def stamping(terms: Terms, request: AnyUpdateRequest, found: Siblings) -> OrderPosition | None:
+    """Give a key request its stamp. `found` is what it has read, merged with the own copy.
+
+    In `UpdateMode.CLAIM` the replicas check the stamp, but it is not stored with the value.
+    """
+    attempt, ballot = request.attempt, request.attempt.read_condition
+    base, unstamped = _base_of(found, cluster_of(ballot))
+    attempt.write_condition = stamp = terms.stamp(base, ballot)
+    if attempt.term is not None:
+        _check_term(terms, request, attempt.term, base)
+    elif not terms.acceptor.admits(request.encoded, stamp):
+        raise Outranked
+    if not request.mode.is_stamped:
+        return None
+    if attempt.term is None and not unstamped:
+        return OrderPosition(stamp, base, is_agreed=False, is_blind=True)
+    is_agreed = _is_agreed(request, found)
+    if unstamped and not (is_agreed or _is_replicated(request, unstamped)):
+        raise Unreplicated(found)
+    return OrderPosition(stamp, b"" if unstamped else base, is_agreed)
+
+
+def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
+    """The highest stamp of this cluster in `state`, and a context of its unstamped values."""
+    base, unstamped = b"", dict[Actor, int]()
+    for actor, (counter, values) in state.entries.items():
+        for value in values:
+            if not (is_own(stamp := stamp_of(value)) and stamp.startswith(cluster)):
+                unstamped[actor] = counter
+                stamp = highest_stamps([stamp]).get(cluster, b"")
+            base = max(base, stamp)
+    return base, unstamped
+
+
+def _check_term(terms: Terms, request: AnyUpdateRequest, term: Term, base: bytes) -> None:
+    if term_of(base) > term.name:  # repair has brought a write of a higher term
+        terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
+    if request.mode.is_stamped and base < term.last_stamps.get(request.encoded, b""):
+        term.is_over = True  # the local copy lost a write (rule 3); a new term finds it (rule 2)
+    if not terms.is_current(term) or (term.holds.by_key and _is_locked_by_other(request, term)):
+        raise Outranked
+
+
+def _is_locked_by_other(request: AnyUpdateRequest, term: Term) -> bool:
+    held, own = term.holds.by_key.get(request.encoded), request.attempt.hold
+    return held is not None and (own is None or own.holder != held.holder)
+
+
+def apply_rename_lock(request: AnyUpdateRequest, hold: Hold, position: OrderPosition) -> Update:
+    """Lock the key if a RENAME's update asks for that. Returns the operations to apply."""
+    update, term = request.change, request.attempt.term
+    assert term is not None, "`take_ballot` has found the hold"
+    if hold.expected is None:
+        term.holds.take(request.encoded, hold.holder, position.stamp)
+    elif term.holds.is_overwritten(request.encoded, position.base):
+        return Update((CheckVersion(),) * len(update.operations))
+    return update
+
+
+def _is_agreed(request: AnyUpdateRequest, found: Siblings) -> bool:
+    """Whether all replicas that answered the read hold exactly `found`.
+
+    This is unknown while a partition moves, because a read ignores a new replica that is empty.
+    """
+    if found.is_empty:
+        return True
+    is_moving = request.attempt.route is None or bool(request.attempt.route.preference.sets)
+    return request.holders > 0 and not is_moving and found.entries == request.state.entries
+
+
+def _is_replicated(request: AnyUpdateRequest, dots: Context) -> bool:
+    attempt = request.attempt
+    if attempt.replicated_version is None:
+        return False
+    stamp, clock = attempt.replicated_version
+    is_as_high = term_of(stamp) == term_of(attempt.write_condition) and (
+        attempt.term or stamp <= attempt.write_condition
+    )
+    return bool(is_as_high) and clock.has_seen(dots)
+
+
+def end(request: AnyUpdateRequest, term: Term) -> None:
+    """Record an update's outcome in its Paxos term.
+
+    A RENAME keeps its lock on the key only if its update has succeeded and read a value.
+    """
+    attempt, key = request.attempt, request.encoded
+    answered = attempt.updated if request.error is None and request.on_done else None
+    if (term.failed_keys or not answered) and term.last_stamps.get(key) == attempt.write_condition:
+        (term.failed_keys.discard if answered else term.failed_keys.add)(key)
+    if attempt.hold and not (answered and answered.results[-1].packed):
+        term.holds.release(key, attempt.hold.holder)
+    attempt.term = None
+    term.leave(key)
+
+
+async def begin_again(
+    view: ClusterView, terms: Terms, request: AnyUpdateRequest, error: Outranked, pause_s: float
+) -> None:
+    """Reset an outranked update for a retry, after adopting the refusing replica's promises.
+
+    Raises:
+        DeadlineExceeded: no time is left. The request had no effect (`definite`).
+    """
+    if request.attempt.term is not None:
+        request.attempt.term.leave(request.encoded)
+    request.phase, request.state = QUEUED, EMPTY
+    request.attempt = UpdateAttempt(
+        replicated_version=request.attempt.replicated_version,
+        pauses_left=request.attempt.pauses_left,
+    )
+    try:
+        async with asyncio.timeout_at(request.deadline_s):
+            if error.node:
+                with suppress(DynamoError):
+                    partition = view.ring.partition_of(request.encoded)
+                    await terms.acceptor.fetch(NodeId(error.node), [partition])
+            await asyncio.sleep(pause_s)
+    except TimeoutError:
+        raise DeadlineExceeded(f"request timed out: {error}", definite=True) from None
+
+
+def _ignore(_error: object) -> None:
+    """Ignore the commit of a promise that takes effect at once and need not be durable."""

@@ -1,0 +1,92 @@
+"""Makes a node that has started wait for witnesses, before it does what cannot be undone.
+
+A node cannot see by itself that its disk was rolled back, and neither can a peer that was away
+since then (`core/cluster/lineage.py`). A node with an empty disk cannot tell that any peer was
+rolled back or removed. Both are found out by *witnesses*: voters that have accepted this node's
+handshake since it started, and whose placement and removals it has learnt.
+
+A node has enough witnesses when it could not form a majority with the remaining voters. Then every
+majority that it has ever been part of has a witness in it, and so has every majority that went on
+without it. Until then it serves, but
+
+* its vote does not count towards a majority, as it may have forgotten one (`placement/voter.py`);
+* if it is being refilled, it takes only the writes of clients, and no repair: what a rolled-back
+  node holds may have been deleted since.
+
+In a cluster of three this takes both others. A node that will not return must be declared dead.
+"""
+
+from collections.abc import Set
+from typing import Any
+
+from dynamo.core.cluster.peer_admission import has_caught_up
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.wording import list_nodes
+from dynamo.errors import NotReady
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gate import MembershipGate
+from dynamo.node.membership.refill import Refill
+from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Request
+
+
+class Witnesses:
+    """Counts the peers (*witnesses*) that confirm that this node's disk was not rolled back.
+
+    Attributes:
+        are_enough: this node has enough witnesses. It stays true unless the node joins another
+            cluster.
+    """
+
+    def __init__(self, view: ClusterView, refill: Refill, gate: MembershipGate) -> None:
+        self.are_enough = False
+        self._view = view
+        self._gate = gate
+        self._refill = refill
+        self._witnesses = {view.me}
+        self._born_ms: int | None = None
+        view.on_return.append(self._count)
+        view.on_placement.append(self._count)
+        gate.on_change.append(self._count)
+
+    @property
+    def awaited(self) -> Set[NodeId]:
+        """The voters that are not witnesses yet; none once there are enough."""
+        view = self._view
+        if self.are_enough or view.ring.placement is None:
+            return frozenset()
+        return view.placement.voters - view.removed_members() - self._witnesses
+
+    def _count(self) -> None:
+        view, placement = self._view, self._view.ring.placement
+        if placement is None or (self.are_enough and placement.born_ms == self._born_ms):
+            return
+        self._born_ms, self.are_enough = placement.born_ms, False
+        mine, answers = self._gate.standing(view.me), self._gate.answers
+        if mine.epoch == placement.epoch:  # the newest placement is on disk
+            # Release 0.1.0 sends no membership statement. Such a peer still counts as a witness,
+            # because it refuses a node with a start that it does not know.
+            met = (view.reachable | answers.keys()) - self._witnesses
+            self._witnesses |= {n for n in met if has_caught_up(mine, answers.get(n, mine))}
+        awaited = self.awaited
+        self.are_enough = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
+
+    def holds_back(self, request: Request[Any], *, is_taken: bool) -> bool:
+        """Whether a request must wait for witnesses, as it may bring old data to an empty disk.
+
+        Args:
+            request: from this node or to it.
+            is_taken: this node is the receiver.
+        """
+        # Only repair writes to a replica without an epoch.
+        is_repair = (
+            is_taken
+            and request.is_write
+            and getattr(request, "epoch", None) == ANY_EPOCH
+            and not getattr(request, "stands_in_for", "")
+        )
+        return (is_repair or request.awaits is Awaits.WITNESSES) and not self._refill.is_over
+
+    def refusal(self) -> NotReady:
+        """The error for a request that is refused until this node has enough witnesses."""
+        awaited = list_nodes(self.awaited or ["its cluster"])
+        return NotReady(f"{self._view.me} is not refilled before it has reached {awaited}")

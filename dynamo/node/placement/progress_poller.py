@@ -1,0 +1,82 @@
+"""Polls all nodes for the progress of their moves, so that progress need not be gossiped."""
+
+import logging
+from collections.abc import Callable, Mapping, Set
+from dataclasses import replace
+from typing import Final
+
+from dynamo.core.cluster.placement import SeatState
+from dynamo.core.ids import NodeId
+from dynamo.core.rebalancing.move_progress import (
+    MoveProgress,
+    Survey,
+    decode_progress,
+    encode_progress,
+)
+from dynamo.errors import CodecError, DynamoError
+from dynamo.node.calls import Send, call_all
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.rpc.messages.base import R, Request
+from dynamo.rpc.messages.placement import ProgressMade, ReadProgress
+
+log = logging.getLogger(__name__)
+
+ANSWER_S_MAX: Final = 2.0
+
+
+class Surveys(Part):
+    """Asks other nodes for the progress of their partition moves, and reports this node's."""
+
+    def __init__(
+        self, view: ClusterView, send: Send, own: Callable[[], MoveProgress], seeds: Set[NodeId]
+    ) -> None:
+        self._other_seeds = seeds - {view.me}
+        self._view = view
+        self._send = send
+        self._own_progress = own
+
+    def handlers(self) -> Handlers:
+        return {
+            ReadProgress: answered_by(lambda _: ProgressMade(encode_progress(self._own_progress())))
+        }
+
+    async def take(self) -> Survey:
+        """The current placement, with the progress of each node that answers.
+
+        Raises:
+            NotReady: it has no placement yet.
+        """
+        told = await self.ask_all()
+        placement = self._view.placement
+        ours = {n: said for n, said in told.items() if said.born_ms in (None, placement.born_ms)}
+        if not placement.has_grown and self.lacks_seeds(ours):
+            why = f"waits until {self._view.me} reaches another of its seeds"
+            for node in ours.keys() - placement.members.keys():
+                seat = ours[node].seat._replace(state=SeatState.WAITS)
+                ours[node] = replace(ours[node], seat=seat, obstacle=why)
+        return Survey(placement, ours, self._view.removed_members())
+
+    def lacks_seeds(self, told: Mapping[NodeId, MoveProgress]) -> bool:
+        """Whether this node has other seeds, and none of them has answered.
+
+        A founder then stays alone. It may have lost its disk while its cluster is out of reach, and
+        alone it meets no quorum of two, so it acknowledges no such write in a second cluster.
+        """
+        return bool(self._other_seeds) and self._other_seeds.isdisjoint(told)
+
+    async def ask_all(self) -> dict[NodeId, MoveProgress]:
+        """The progress of each node that answers in time."""
+        told = {}
+        for node, reply in (await self.call_all(ReadProgress())).items():
+            try:
+                if isinstance(reply, ProgressMade) and not self._view.is_removed(node):
+                    told[node] = decode_progress(reply.progress)
+            except CodecError as error:
+                log.error("an answer does not decode", extra={"peer": node, "reason": str(error)})
+        return told
+
+    async def call_all(self, request: Request[R]) -> dict[NodeId, R | DynamoError]:
+        """The replies of all nodes that can be reached, this one included."""
+        requests = dict.fromkeys(sorted(self._view.reachable), request)
+        return await call_all(self._send, requests, ANSWER_S_MAX)

@@ -1,0 +1,158 @@
+"""Makes the reports about this node alone, which its operator and its peers ask for."""
+
+from collections.abc import Callable, Mapping
+
+from msgspec.structs import replace
+
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.ids import NodeId, decode_key, type_prefix
+from dynamo.core.reports.key_copies import Excerpt, excerpt_of
+from dynamo.core.reports.local_copies import Hints, KeptHints
+from dynamo.core.reports.node_health import RECENT_MIN, Vitals
+from dynamo.core.reports.regions import Regions
+from dynamo.core.reports.tombstones import Tombstones
+from dynamo.errors import StorageError
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gate import MembershipGate
+from dynamo.node.membership.rollback_check import Witnesses
+from dynamo.node.peers.links import Links
+from dynamo.node.reports.hidden_write_log import HiddenWriteLog
+from dynamo.node.reports.recorder import Recorder
+from dynamo.node.stores.stores import Stores
+from dynamo.node.tombstones.collector import TombstoneCollector
+from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
+from dynamo.storage.records import after_prefix, partition_prefix
+from dynamo.storage.tables import Table
+
+
+class OwnReports:
+    """The reports about this node."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        stores: Stores,
+        gate: MembershipGate,
+        witnesses: Witnesses,
+        is_serving: Callable[[], bool],
+        links: Links,
+        tombstones: TombstoneCollector,
+        expired: ExpiredKeyCollector,
+        recorder: Recorder,
+        hidden_writes: HiddenWriteLog,
+        *,
+        regions: Callable[[], Regions] = Regions,
+    ) -> None:
+        self._view = view
+        self.links = links
+        self._stores = stores
+        self._tombstones = tombstones
+        self._expired = expired
+        self._gate = gate
+        self._witnesses = witnesses
+        self.recorder = recorder
+        self.hidden_writes = hidden_writes.report
+        self._clock_s = ctx.clock_s
+        self._started_s = ctx.clock_s()
+        self._wall_ms = ctx.wall_ms
+        self._cluster_ms = time.now_ms
+        self._is_serving = is_serving
+        self._regions = regions
+
+    def vitals(self) -> Vitals:
+        """This node's input to the cluster's health verdict."""
+        recorder, trees, engine = self.recorder, self._stores.trees, self._stores.engine
+        minute, minute_s = recorder.counts_within(60)
+        repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
+        expiry, refused = "certificate_expires_seconds", "certificate_files_refused"
+        keys = trees.keys()
+        return Vitals(
+            uptime_s=int(self._clock_s() - self._started_s),
+            unreached=sorted(self._view.peers() - self._view.reachable),
+            recent=recorder.counts_within(60 * RECENT_MIN)[0],
+            current=recorder.current_counts(),
+            requests_s=round(minute.requests / minute_s, 2),
+            latencies=recorder.latencies(),
+            cpu_cores=recorder.cpu_cores(60),
+            memory_bytes=int(recorder.read("memory_own_bytes")) or None,
+            keys=keys and max(keys - int(recorder.read("tombstones_held")), 0),
+            held_bytes=int(recorder.read("store_bytes")),
+            room_bytes=int(recorder.read("store_free_bytes")),
+            stalled_s=round(engine.commit_delay_s, 1) if engine.queued_bytes else 0,
+            hints=self.hints().hints,
+            refills=self._stores.refill.nodes_left > 0,
+            refill_bytes_per_s=int(recorder.read("refill_bytes_per_second")),
+            refill_left_s=int(recorder.read("refill_left_seconds")) or None,
+            is_empty=not (trees.ns() or trees.unloaded()),
+            has_redis_use=self._has_redis_use(),
+            keys_repaired=int(sum(map(recorder.read, repairs))),
+            evicted_keys=int(recorder.read("evicted_keys")),
+            hidden_writes=sum(one.writes for one in self.hidden_writes()),
+            pacing_rate=round(recorder.read("pacing_rate")),
+            serves=self._is_serving(),
+            is_level_due=bool(recorder.read("level_due")),
+            duplicates=self.duplicates(),
+            strangers=self._gate.strangers,
+            rivals=self._gate.rivals,
+            awaited=sorted(self._witnesses.awaited),
+            expired=self._expired.waiting,
+            clock_error_s=abs(recorder.read("clock_offset_seconds")),
+            is_unprotected=bool(recorder.read("unprotected")),
+            certificate_left_s=int(recorder.read(expiry)) if recorder.has(expiry) else None,
+            certificate_is_refused=recorder.has(refused) and bool(recorder.read(refused)),
+            regions=self._regions(),
+        )
+
+    def _has_redis_use(self) -> bool | None:
+        if self.recorder.read("redis_connections") or self.recorder.read("redis_commands"):
+            return True
+        start = type_prefix(REDIS_TYPE)
+        end = after_prefix(start) or b""
+        partitions = map(partition_prefix, range(self._view.ring.partitions))
+        ranges = [(one + start, one + end) for one in partitions]
+        try:
+            return any(self._stores.engine.may_hold(Table.OBJECTS, ranges))
+        except StorageError:
+            return None
+
+    def duplicates(self) -> Mapping[NodeId, str]:
+        """The node ids that a second process was seen using, with that process's address."""
+        return self.links.instances.duplicates(self._clock_s())
+
+    def hints(self) -> Hints:
+        """The hints that this node keeps, by target."""
+        view, store = self._view, self._stores.hints
+        kept = [
+            KeptHints(
+                target=target,
+                hints=held.hints,
+                size_bytes=held.size_bytes,
+                oldest_age_s=self._oldest_age_s(target),
+                reachable=target in view.reachable,
+                removed=view.is_removed(target),
+            )
+            for target in sorted(store.targets())
+            for held in [store.held_for(target)]
+        ]
+        return Hints(node=view.me, hints=kept)
+
+    def _oldest_age_s(self, target: NodeId) -> float | None:
+        rows = self._stores.hints.rows(target, 0, 1)
+        return max(self._wall_ms() - rows[0].hinted_at_ms, 0) / 1000 if rows else None
+
+    def tombstones(self) -> Tombstones:
+        """The deleted and expired keys held here, and why they are not collected yet."""
+        expired = self._expired.waiting
+        return replace(self._tombstones.report(), expired=expired)
+
+    def excerpts(self, key: bytes) -> list[Excerpt]:
+        """This node's copy of an encoded key, and its hints for it."""
+        decode_key(key)  # a peer may send anything
+        own, hints = self._stores.of(key)
+        states = [(None, own), *hints.items()]
+        chunks, now_ms = self._stores.objects.chunks.of(key), self._cluster_ms()
+        return [excerpt_of(state, now_ms, target, chunks) for target, state in states if state]

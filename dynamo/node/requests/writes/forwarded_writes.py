@@ -1,0 +1,74 @@
+"""Turns the writes that peers forward to this node (`forwarder.py`) into key requests."""
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+from typing import Final
+
+from dynamo.core.ids import decode_key
+from dynamo.core.quorums.quorum import N_MAX, WriteQuorum
+from dynamo.core.receipts import encode_receipt
+from dynamo.errors import DynamoError, NotReady, OutcomeUnknown, Overloaded, ProtocolError
+from dynamo.node.context import NodeContext
+from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.tracing import Trace
+from dynamo.node.requests.writes.steps import AnyWriteSteps
+from dynamo.rpc.messages.replicas import ForwardWrite, WriteDone
+
+AT_WORK_MAX: Final = 10_000
+
+
+class ForwardedWrites(Part):
+    """Coordinates the writes that peers forward to this node.
+
+    Attributes:
+        at_work: the writes that have not been answered yet.
+    """
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        kinds: Sequence[AnyWriteSteps],
+        is_serving: Callable[[], bool],
+    ) -> None:
+        self._ctx = ctx
+        self._kinds = kinds
+        self._is_serving = is_serving
+        self.at_work = 0
+
+    def handlers(self) -> Handlers:
+        return {steps.message_type: partial(self._begin, steps) for steps in self._kinds}
+
+    def _begin(self, steps: AnyWriteSteps, message: ForwardWrite, asked: IncomingCall) -> None:
+        if not self._is_serving():
+            raise NotReady(f"{self._ctx.me} has not joined yet")
+        if self.at_work >= AT_WORK_MAX:
+            raise Overloaded(f"{self.at_work} forwarded writes are under way, which is the most")
+        numbers = message.quorum
+        if len(numbers) != 6 or not 0 < numbers[0] <= N_MAX:
+            raise ProtocolError(f"{numbers!r:.80} is not a valid write quorum")
+        request = steps.from_message(message, decode_key(message.key), _write(*numbers), asked)
+        request.trace = Trace(self._ctx.stopwatch_s) if message.trace else None
+        request.is_counted = False
+        request.begin(partial(self._respond, asked))
+        self.at_work += 1
+
+    def _respond(self, asked: IncomingCall, request: AnyKeyRequest) -> None:
+        self.at_work -= 1
+        try:
+            reply: WriteDone = request.result()
+            if request.trace is not None:
+                reply.receipt = encode_receipt(request.trace.receipt())
+            asked.respond(reply)
+        except DynamoError as error:
+            if request.trace is not None:
+                request.trace.attach_to(error)
+            asked.respond(error.with_traceback(None))  # breaks a cycle that holds the value
+        except Exception:
+            asked.respond(OutcomeUnknown(f"{self._ctx.me} failed to coordinate the write"))
+            raise
+
+
+@lru_cache(maxsize=64)
+def _write(n: int, w: int, pw: int, dw: int, node_confirms: int, sloppy: int) -> WriteQuorum:
+    return WriteQuorum(n=n, w=w, pw=pw, dw=dw, node_confirms=node_confirms, sloppy=bool(sloppy))

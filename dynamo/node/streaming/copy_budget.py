@@ -1,0 +1,82 @@
+"""Sets the rate and page size of partition copies, on both the source and the receiver.
+
+A copy that restores a lost replica has a minimum rate, because a further failure would cost more
+than slow requests do. Both sides can tell such a copy by the placement: its partition does not
+move, so a node is being refilled, or it has too few live replicas.
+"""
+
+import asyncio
+from typing import Final
+
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.streaming.state_puller import PAUSE_S_MAX, UNIT_BYTES
+from dynamo.rpc.messages.chunks import Pace
+
+PARTITIONS_AT_ONCE: Final = 3
+"""How many partitions are copied concurrently. Each has one page in memory."""
+
+PAGE_BYTES_MAX: Final = 2**20
+"""The page size on an idle node. Merging such a page takes the event loop up to 5 ms."""
+
+BUSY_PAGE_BYTES_MAX: Final = 256 * 1024
+"""The page size while the node serves clients. Merging such a page takes about 1 ms."""
+
+PAGE_BYTES_MIN: Final = 64 * 1024
+"""The page size at the pacer's lowest rates, and on a link that is too slow for large pages."""
+
+_HEADROOM: Final = 1.5
+"""The factor by which pages are enlarged, since a copy also spends round trips on comparing."""
+
+
+class CopyBudget:
+    """Derives the page sizes and pauses of partition copies from the pacer."""
+
+    def __init__(self, ctx: NodeContext, view: ClusterView) -> None:
+        self._view = view
+        self._pacer = ctx.pacer
+        self._refill_rate_min = ctx.config.refill_bytes_per_s_min / UNIT_BYTES
+
+    @property
+    def has_clients(self) -> bool:
+        """Whether there is enough client traffic to notice a blocked event loop."""
+        return not self._pacer.is_light
+
+    def page_bytes(self, partition: int, *, needed_bytes: float = 0.0) -> int:
+        """The size limit for the next page of a partition copy.
+
+        A copy that restores a lost replica may use `needed_bytes`, to keep its minimum rate.
+        """
+        rate_min = self._rate_min(partition)
+        burst_bytes = self._pacer.burst(rate_min) * UNIT_BYTES
+        size_bytes = min(burst_bytes, BUSY_PAGE_BYTES_MAX) if self.has_clients else burst_bytes
+        return int(min(max(size_bytes, needed_bytes if rate_min else 0), PAGE_BYTES_MAX))
+
+    def needed_bytes(self, round_trip_s: float) -> float:
+        """The page size that reaches the minimum rate, if a page takes this long to be stored."""
+        return _HEADROOM * self._refill_rate_min * UNIT_BYTES * round_trip_s / PARTITIONS_AT_ONCE
+
+    def charge_ms(self, partition: int, units: float) -> int:
+        """Charge a copied page to the pacer. Returns how long to wait before the next page."""
+        return self._pacer.charge_copy_ms(units, self._rate_min(partition))
+
+    async def pause(self, partition: int, units: float, asked_ms: int) -> None:
+        """Charge a received page to the pacer, and pause as long as it or the source asks."""
+        if pause_ms := max(self.charge_ms(partition, units), asked_ms):
+            await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
+
+    def pace_of(self, partition: int) -> Pace:
+        """The pace for copying this partition: refilling a lost replica, or a planned move."""
+        return Pace.REFILL if self.lacks_replica(partition) else Pace.MOVE
+
+    def _rate_min(self, partition: int) -> float:
+        return self._refill_rate_min if self.lacks_replica(partition) else 0.0
+
+    def lacks_replica(self, partition: int) -> bool:
+        """Whether a copy of this partition restores a lost replica."""
+        if not self._view.ring.is_moving(partition):
+            return True
+        placement = self._view.placement
+        live = {*placement.replicas[partition]} - placement.gone
+        is_resized = partition in placement.resizing
+        return len(live) < len((placement.replicas if is_resized else placement.targets)[partition])

@@ -1,0 +1,212 @@
+"""Makes this node a complete replica of the partitions that move to it.
+
+This is rule 3 of `core/cluster/placement.py`: each new replica, even if it is in the old set too,
+compares with each old one and fetches what it lacks. One pass is enough although writes go on,
+since these need a quorum of the new set by then.
+
+A node that keeps its replica slot may skip the comparison, and does so if its disk is full. Each
+old replica that goes is replaced by one that has everything, so no write ends on fewer replicas
+than it had. Without this, full nodes that missed some writes would hold up the move that frees
+space on them.
+
+Nothing but the data is kept on disk. After a restart the node compares again, and fetches what is
+still missing.
+"""
+
+import asyncio
+import logging
+from collections import Counter, deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from dynamo.core.cluster.placement import Placement
+from dynamo.core.ids import NodeId
+from dynamo.core.rebalancing.move_progress import sources_of
+from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.errors import DynamoError, NoRoom
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Job, Part
+from dynamo.node.streaming.copy_budget import PARTITIONS_AT_ONCE
+from dynamo.node.streaming.copy_rate import MoveMeter
+from dynamo.node.streaming.partition_copier import CopyCursor, PartitionCopier
+
+log = logging.getLogger(__name__)
+
+RETRY_S: Final = 0.25
+
+
+@dataclass(slots=True)
+class _IncomingPartition:
+    """A moving partition of which this node is a new replica.
+
+    Attributes:
+        stage: the epoch in which its old and new replica sets were decided.
+        is_new: whether this node is not among its old replicas.
+        keeps_place: whether this node was already a replica of all keys that it is to hold.
+        all_sources: the nodes to compare with.
+        sources: those that are left, and how far the copy from each is.
+    """
+
+    stage: int
+    is_new: bool
+    keeps_place: bool
+    all_sources: frozenset[NodeId]
+    sources: dict[NodeId, CopyCursor]
+
+
+class IncomingMoves(Part):
+    """Copies partitions to this node.
+
+    Attributes:
+        obstacle: why the last attempt failed; "" if it did not.
+    """
+
+    def __init__(self, view: ClusterView, copier: PartitionCopier, pace: MoveMeter) -> None:
+        self.obstacle = ""
+        self._view = view
+        self._copier = copier
+        self._pace = pace
+        self._keys_copied = 0
+        self._incoming: dict[int, _IncomingPartition] = {}
+        self._queued = 0
+        self._failed: set[NodeId] = set()
+        self._copies_from = Counter[NodeId]()
+        self._changed = asyncio.Event()
+        view.on_placement.append(self._on_placement)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"copying": self.step}
+
+    def metrics(self) -> Sequence[Metric]:
+        return [
+            Gauge(
+                "placement_epoch",
+                "the version of the ring (placement) in use",
+                lambda: self._view.ring.epoch,
+            ),
+            Gauge(
+                "move_partitions_left",
+                "moving partitions that this node has yet to copy or compare",
+                lambda: self._queued + len(self._incoming) - len(self.copied),
+            ),
+            Count("move_keys_copied", "keys fetched because they moved", lambda: self._keys_copied),
+        ]
+
+    @property
+    def copied(self) -> list[int]:
+        """The incoming partitions that this node has copied from all their old replicas."""
+        return [partition for partition, copy in self._incoming.items() if not copy.sources]
+
+    @property
+    def failing(self) -> frozenset[NodeId]:
+        """The nodes that cannot be copied from now."""
+        placement = self._view.ring.placement
+        voters = placement.voters if placement and placement.targets else frozenset()
+        return voters.difference(self._view.reachable).union(self._failed)
+
+    def _on_placement(self) -> None:
+        placement, me = self._view.placement, self._view.me
+        before, self._incoming = self._incoming, {}
+        for partition, nodes in placement.joint.items():
+            if me not in nodes:
+                continue
+            copy, stage = before.get(partition), placement.changed[partition]
+            old, sources = placement.replicas[partition], self._sources(placement, partition)
+            if copy is None or copy.stage != stage or not copy.all_sources.issuperset(sources):
+                keeps_place = (
+                    partition not in placement.resizing
+                    and len(old) == len(nodes)
+                    and me in old[: nodes.index(me) + 1]
+                )
+                left = {source: CopyCursor() for source in sources}
+                copy = _IncomingPartition(
+                    stage, me not in old, keeps_place, frozenset(sources), left
+                )
+            for node in placement.gone:
+                copy.sources.pop(node, None)
+            self._incoming[partition] = copy
+        was_queued = self._queued
+        self._queued = sum(me in placement.targets[partition] for partition in placement.queued)
+        if (self._incoming or self._queued) and not (before or was_queued):
+            self._pace.begin()
+        self._failed &= {node for copy in self._incoming.values() for node in copy.sources}
+        if not self._failed:
+            self.obstacle = ""
+        self._changed.set()
+
+    def _sources(self, placement: Placement, partition: int) -> list[NodeId]:
+        """The nodes to compare with, in order of preference.
+
+        The first is the node that drops its copy afterwards, while it is still in the page cache. A
+        node that leaves is not preferred, since it drops all partitions of the move.
+        """
+        dropping = placement.staying.difference(placement.targets[partition])
+        others = [node for node in sources_of(placement, partition) if node != self._view.me]
+        return sorted(others, key=lambda node: node not in dropping)
+
+    async def step(self) -> None:
+        """Try each partition that is left once, those with the fewest live replicas first."""
+        self._changed.clear()
+        left = [partition for partition, copy in self._incoming.items() if copy.sources]
+        if not left:
+            await self._changed.wait()
+            return
+        replicas, reachable = self._view.placement.replicas, self._view.reachable
+        queue = deque(sorted(left, key=lambda p: len(reachable.intersection(replicas[p]))))
+        await asyncio.gather(*(self._work(queue) for _ in range(PARTITIONS_AT_ONCE)))
+        if not self._changed.is_set() and len(self.copied) < len(self._incoming):
+            await asyncio.sleep(RETRY_S)
+            self._pace.stalled()
+
+    async def _work(self, queue: deque[int]) -> None:
+        while queue and not self._changed.is_set():
+            partition = queue.popleft()
+            copy = self._incoming[partition]
+            for source in self._in_order(copy):
+                if self._changed.is_set():
+                    break
+                self._copies_from[source] += 1
+                try:
+                    await self._compare(partition, copy, source)
+                    self._failed.discard(source)
+                    self.obstacle = ""
+                except DynamoError as error:
+                    if isinstance(error, NoRoom) and copy.keeps_place:
+                        copy.sources.clear()
+                        break
+                    self._failed.add(source)
+                    self.obstacle = f"cannot copy from {source}: {error}"
+                    log.debug("a copy is not complete yet", extra={"reason": self.obstacle})
+                finally:
+                    self._copies_from[source] -= 1
+            if copy.is_new and not copy.sources:
+                self._pace.copied()
+
+    def _in_order(self, copy: _IncomingPartition) -> list[NodeId]:
+        """The sources that can be reached. Nearly all data comes from the first.
+
+        A source whose copy has already begun comes first, then the one with the fewest running
+        copies. Otherwise all copies would end up waiting for the slowest source.
+        """
+        return sorted(
+            (node for node in copy.sources if node in self._view.reachable),
+            key=lambda node: (not copy.sources[node].is_sampled, self._copies_from[node]),
+        )
+
+    async def _compare(self, partition: int, copy: _IncomingPartition, source: NodeId) -> None:
+        """Fetch what a source has and this node lacks, until the placement changes.
+
+        Raises:
+            DynamoError: the source or the disk failed; the next call goes on with the same page.
+        """
+
+        def is_wanted() -> bool:
+            return not self._changed.is_set()
+
+        cursor = copy.sources.get(source)
+        if cursor and await self._copier.copy(partition, source, cursor, is_wanted, self._count):
+            copy.sources.pop(source, None)
+
+    def _count(self, keys: int) -> None:
+        self._keys_copied += keys

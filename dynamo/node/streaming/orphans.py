@@ -1,0 +1,325 @@
+"""Drops orphans: keys that a node holds without being their replica, mostly after they have moved.
+
+An orphan is dropped only after every primary has confirmed it. Nearly always they have it already,
+and one message confirms a page of keys. But a hint or a repair may arrive after its key has moved
+on, and be the only copy of a write.
+
+Both sides read only the index of their hash trees, in which a page is one range. An entry is stored
+in the batch of its object, so a value is read only if it has to be sent.
+
+Usually a whole partition has moved. A primary with the same root of the hash trees then confirms
+all its keys at once, and it is dropped as a range of the disk (`storage/ranges.py`) for as long as
+nothing else changes its root. What is left is confirmed and dropped by key.
+
+Keys that have just moved are kept for a while, because the backups of their new replicas may have
+been made a moment before these had them (`core/cluster/backups.py`).
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections import deque
+from collections.abc import Mapping, Sequence
+from functools import partial, reduce
+from operator import xor
+
+from dynamo.core.ids import NodeId
+from dynamo.core.support.metrics import Gauge, Metric
+from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError, StorageError
+from dynamo.node.calls import Send, call, committed, give
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, IncomingCall, Job, Part, answered_by
+from dynamo.node.stores.stores import Stores
+from dynamo.node.streaming.partition_inventory import held_digests, root_of
+from dynamo.node.streaming.primaries import primaries_of
+from dynamo.rpc.messages.anti_entropy import DigestsHeld, ReadDigests, ReadRoot
+from dynamo.storage.ranges import DROP_KEYS_MAX, DroppedPage, Range, drop_page, range_of
+from dynamo.storage.records import partition_prefix
+
+log = logging.getLogger(__name__)
+
+CHECK_S = 2.0
+
+PAGE_KEYS_MAX = 1024
+"""The most keys in one page. Reading their digests takes the event loop 2 ms."""
+
+UNIT_KEYS = 64
+"""Dropping this many keys costs one unit of the pacer."""
+
+
+class Orphans(Part):
+    """Drops *orphans*: keys that this node holds although it is not their replica.
+
+    Attributes:
+        obstacle: why orphans that were due were kept in the last round; "" if none were.
+    """
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        send: Send,
+        *,
+        keep_s: float,
+        page_bytes_max: int,
+    ) -> None:
+        self.obstacle = ""
+        self._view = view
+        self._trees = stores.trees
+        self._objects = stores.objects
+        self._send = send
+        self._pacer = ctx.pacer
+        self._counters = ctx.counters
+        self._call_timeout_s = ctx.config.replica_timeout_s
+        self._bytes_max = page_bytes_max // 2
+        self._clock_s = ctx.clock_s
+        self._pending_drops: set[int] = set()  # partitions whose drop is not committed yet
+        self._refusal = ""
+        self._aged_epoch = 1
+        # For each recent placement: until when the keys that it moved away are kept, and its epoch.
+        self._recent_epochs: deque[tuple[float, int]] = deque()
+        view.on_placement.append(
+            lambda: self._recent_epochs.append((ctx.clock_s() + keep_s, view.ring.epoch))
+        )
+
+    def handlers(self) -> Handlers:
+        return {ReadDigests: answered_by(self._digests), ReadRoot: self._on_root}
+
+    def _on_root(self, request: ReadRoot, asked: IncomingCall) -> None:
+        """Answer with a partition's root once it is durable.
+
+        A root includes uncommitted changes. If their commit fails, the trees are unloaded.
+        """
+        trees, partition = self._trees, request.partition
+        loaded = trees.trees_of(partition)
+        roots = [] if loaded is None else [root_of(trees, partition)]
+
+        def respond(error: StorageError | None) -> None:
+            is_durable = error is None and trees.trees_of(partition) is loaded
+            asked.respond(DigestsHeld(roots if is_durable else []))
+
+        trees.barrier(respond)
+
+    def _digests(self, request: ReadDigests) -> DigestsHeld:
+        return DigestsHeld(held_digests(self._trees, self._objects, request.keys[:PAGE_KEYS_MAX]))
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"orphans": self.step}
+
+    def metrics(self) -> Sequence[Metric]:
+        return [
+            Gauge(
+                "orphan_partitions",
+                "partitions with keys that belong to other nodes and are not dropped yet",
+                lambda: len({partition for partition, _ in self.found()} | self._pending_drops),
+            )
+        ]
+
+    async def step(self) -> None:
+        """Look for orphans, and drop those whose primaries can be reached."""
+        await asyncio.sleep(CHECK_S)
+        while self._recent_epochs and self._recent_epochs[0][0] <= self._clock_s():
+            _, self._aged_epoch = self._recent_epochs.popleft()
+        obstacle = self._refusal = ""
+        for partition, n in self.found():
+            try:
+                if self._n_vals_in(partition) == [n] and self._is_due(partition, n):
+                    await self._drop_range(partition, self._reachable_primaries(partition, n))
+                await self._drop_by_key(partition, n)
+            except DynamoError as error:
+                obstacle = f"cannot hand over partition {partition}: {error}"
+                log.debug("orphans are kept", extra={"reason": obstacle})
+        if not obstacle and (left := [p for p, n in self.found() if self._is_due(p, n)]):
+            obstacle = self._refusal or f"holds damaged keys of partition {left[0]}"
+        self.obstacle = obstacle
+        with contextlib.suppress(DynamoError):  # the next round tries again
+            await self._drop_lost()
+
+    async def _drop_lost(self) -> None:
+        """Drop the orphans whose records are lost: they cannot be sent, and nobody repairs them."""
+        for partition in self._objects.partitions_with_lost():
+            ring = self._view.ring
+            if ring.placement is None or partition >= ring.partitions:
+                return
+            if self._is_due(partition, ring.placement.n_max):
+                bounds = range_of(partition_prefix(partition))
+                await committed(partial(self._objects.drop_lost, *bounds))
+
+    def found(self) -> list[tuple[int, int]]:
+        """The pairs of partition and `n_val` in which this node may hold keys as a non-replica."""
+        ring = self._view.ring
+        if ring.placement is None:
+            return []
+        served = ring.served(self._view.me, min([*self._trees.ns(), ring.placement.n_max]))
+        return [
+            (partition, n)
+            for partition in range(ring.partitions)
+            if partition not in served and self._trees.trees_of(partition)
+            for n in self._n_vals_in(partition)
+            if self._others(partition, n)
+        ]
+
+    def _n_vals_in(self, partition: int) -> list[int]:
+        """The `n_val`s of a partition's keys, plus the highest one for unknown bucket types."""
+        ns = {n for n, tree in (self._trees.trees_of(partition) or {}).items() if tree.root}
+        placement = self._view.ring.placement
+        return sorted({*ns, placement.n_max}) if ns and placement else []
+
+    def _is_due(self, partition: int, n: int) -> bool:
+        is_aged = self._view.ring.changed(partition) <= self._aged_epoch
+        return is_aged and bool(self._others(partition, n))
+
+    def _others(self, partition: int, n: int) -> tuple[NodeId, ...]:
+        """The primaries of a partition for n; none if this node is one, or if they are changing."""
+        view = self._view
+        if view.ring.is_moving(partition) or view.overrides.is_changing:
+            return ()
+        primaries = view.ring.preference_list(partition, n).primaries
+        return () if view.me in primaries else primaries
+
+    def _reachable_primaries(self, partition: int, n: int) -> tuple[NodeId, ...]:
+        """The primaries that must confirm the orphans. Raises `NotReady` if one is unreachable."""
+        primaries = self._others(partition, n)
+        if silent := [node for node in primaries if node not in self._view.reachable]:
+            raise NotReady(f"no answer from {', '.join(silent)}")
+        return primaries
+
+    async def _drop_range(self, partition: int, primaries: tuple[NodeId, ...]) -> None:
+        """Drop a whole partition as a range of the disk, if `primaries` confirm all its keys.
+
+        Stops as soon as another write changes the partition.
+        """
+        # On a full disk, drop by key instead: those commits are small, and share disk flushes.
+        if not self._objects.has_free_space:
+            return
+        trees, stage = self._trees, self._view.ring.changed(partition)
+        root = root_of(trees, partition)
+        if not await self._is_confirmed(partition, root, primaries):
+            return
+
+        def drop(storage_keys: Range, root: int) -> DroppedPage | None:
+            is_same = self._view.ring.changed(partition) == stage
+            if (
+                not is_same
+                or trees.trees_of(partition) is None
+                or root_of(trees, partition) != root
+            ):
+                return None
+            return drop_page(self._objects, trees, storage_keys, lambda _error: None)
+
+        rest: Range | None = range_of(partition_prefix(partition))
+        while rest and root and (page := await self._objects.steps.run(drop, rest, root)):
+            keys, kept, rest = page
+            root = 0 if kept else root_of(trees, partition)
+            await self._dropped(partition, keys)
+            await self._pacer.admit(keys / UNIT_KEYS)
+
+    async def _is_confirmed(self, partition: int, root: int, primaries: tuple[NodeId, ...]) -> bool:
+        """Whether each primary has all the keys whose digests make up this root."""
+        differing = [node for node in primaries if not await self._has_root(node, partition, root)]
+        after, unconfirmed = b"", root
+        while differing:
+            confirmed, after = await self._page(partition, after, primaries)
+            for node in differing:
+                confirmed = await self._confirmed_by(node, confirmed)
+            unconfirmed = reduce(xor, confirmed.values(), unconfirmed)
+            if not after:
+                return not unconfirmed
+        return True
+
+    async def _has_root(self, node: NodeId, partition: int, root: int) -> bool:
+        if self._view.level < ReadRoot.level:
+            return False
+        held = await call(self._send, node, ReadRoot(partition), self._call_timeout_s)
+        return held.digests == [root]
+
+    async def _drop_by_key(self, partition: int, n: int) -> None:
+        after, more = b"", True
+        while more and self._is_due(partition, n):
+            primaries = self._reachable_primaries(partition, n)
+            stage = self._view.ring.changed(partition)
+            confirmed, after = await self._page(partition, after, primaries)
+            more = bool(after)
+            for node in primaries:
+                confirmed = await self._confirmed_by(node, confirmed)
+            keys = [*confirmed]
+            for start in range(0, len(keys), DROP_KEYS_MAX):
+                some = keys[start : start + DROP_KEYS_MAX]
+                await self._pacer.admit(len(some) / UNIT_KEYS)
+                # A removal needs free space too, and on a full disk only a small one may find it.
+                dropped = 0
+                for page in [some] if self._objects.has_free_space else [[key] for key in some]:
+                    dropped += await self._objects.steps.run(
+                        self._drop, partition, stage, page, confirmed
+                    )
+                await self._dropped(partition, dropped)
+                if self._view.ring.changed(partition) != stage:
+                    return
+
+    def _drop(
+        self, partition: int, stage: int, keys: list[bytes], confirmed: dict[bytes, int]
+    ) -> int:
+        """Drop the keys that still have their confirmed digests. Failed drops are retried later."""
+        if self._view.ring.changed(partition) != stage:
+            return 0
+        rows = zip(keys, self._trees.index.digests(keys), strict=True)
+        same = {key: digest for key, digest in rows if digest == confirmed[key]}
+        return self._objects.drop(same, lambda _error: None)
+
+    async def _dropped(self, partition: int, keys: int) -> None:
+        """Wait for the commit of a drop."""
+        self._counters.orphans_handed_over += keys
+        self._pending_drops.add(partition)
+        try:
+            await committed(self._trees.barrier)
+        finally:
+            self._pending_drops.clear()
+
+    async def _page(
+        self, partition: int, after: bytes, primaries: tuple[NodeId, ...]
+    ) -> tuple[dict[bytes, int], bytes]:
+        """The digests of the next keys with these primaries, and the cursor; b"" at the end."""
+        entries, more = await self._objects.steps.run(
+            self._trees.index.page, partition, after, PAGE_KEYS_MAX, self._bytes_max
+        )
+        readable = {key: digest for _, key, digest in entries if key and digest}
+        if len(readable) < len(entries):
+            self._trees.recheck([partition])
+        replicas = self._view.placement.replicas[partition]
+        rows = zip(readable.items(), primaries_of(self._view, readable), strict=True)
+        digests = dict(row for row, theirs in rows if (theirs or replicas) == primaries)
+        await self._pacer.admit(len(entries) / DROP_KEYS_MAX)
+        return digests, entries[-1].storage_key if more else b""
+
+    async def _confirmed_by(self, node: NodeId, digests: dict[bytes, int]) -> dict[bytes, int]:
+        """Send a primary the keys whose digests differ there. Returns the keys that it now has."""
+        keys = [*digests]
+        held: list[int] = []
+        count = len(keys)
+        while asked := keys[len(held) : len(held) + count]:
+            reply = await call(self._send, node, ReadDigests(asked), self._call_timeout_s)
+            count = len(reply.digests)  # release 0.1.0 answers for the first 32
+            if not 0 < count <= len(asked):
+                raise ProtocolError("no answer to a read of digests")
+            held += reply.digests
+        return {
+            key: ours
+            for (key, ours), theirs in zip(digests.items(), held, strict=True)
+            if ours == theirs or await self._given(node, key)
+        }
+
+    async def _given(self, node: NodeId, key: bytes) -> bool:
+        await self._pacer.admit(1 / 4)
+        state = await self._objects.steps.run(self._objects.get, key)
+        try:
+            if state is not None:
+                await give(self._send, node, key, state, self._call_timeout_s)
+        except (PeerError, Overloaded):
+            raise
+        except DynamoError as error:  # this key must not hold up the others
+            self._refusal = f"cannot hand over a key to {node}: {error}"
+            log.debug("an orphan was refused", extra={"peer": node, "reason": str(error)})
+            return False
+        return state is not None

@@ -1,0 +1,154 @@
+"""Fetches what another node holds of a partition and this one lacks, for all moves and refills.
+
+If the roots of the hash trees are equal, one message is enough. Otherwise the other node lists its
+keys with their digests (`partition_inventory.py`), and those that differ are fetched. It lists the
+keys of all buckets, so the result does not depend on which `n_val` it has heard of.
+
+The list is in the order of hashes, so its first page is a random sample. If this node lacks most of
+the sample's keys in some range of the disk, it streams that range (`range_streamer.py`) and then
+starts the list again. Level 1 has no streams.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from itertools import compress
+
+from dynamo.core.ids import NodeId
+from dynamo.errors import NotReady, ProtocolError
+from dynamo.node.calls import Send, call, committed
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores.stores import Stores
+from dynamo.node.streaming.copy_budget import CopyBudget
+from dynamo.node.streaming.partition_inventory import PAGE_KEYS_MAX, held_digests, root_of
+from dynamo.node.streaming.primaries import are_held_here
+from dynamo.node.streaming.range_streamer import RangeStreamer, range_to_stream
+from dynamo.node.streaming.state_puller import StatePuller
+from dynamo.rpc.messages.anti_entropy import ListPartition, PartitionPage, ReadRange
+from dynamo.storage.ranges import Range, range_of
+from dynamo.storage.records import partition_prefix
+
+FetchPromises = Callable[[NodeId, Sequence[int]], Awaitable[None]]
+"""Fetches and adopts a node's Paxos promises for partitions, before their keys are copied."""
+
+
+@dataclass(slots=True)
+class CopyCursor:
+    """How far the copy of one partition from one source is.
+
+    Attributes:
+        is_sampled: it has been decided what to stream.
+        to_stream: the range that is still to be streamed.
+        after: the storage key after which the comparison goes on; b"" before the first.
+        is_compared: the list has ended.
+    """
+
+    is_sampled: bool = False
+    to_stream: Range | None = None
+    after: bytes = b""
+    is_compared: bool = False
+
+
+class PartitionCopier:
+    """Copies a partition page by page."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        send: Send,
+        puller: StatePuller,
+        streaming: RangeStreamer,
+        budget: CopyBudget,
+        fetch_promises: FetchPromises,
+    ) -> None:
+        self._view = view
+        self._trees = stores.trees
+        self._objects = stores.objects
+        self._puller = puller
+        self._streamer = streaming
+        self._budget = budget
+        self._fetch_promises = fetch_promises
+        self._send = send
+        self._call_timeout_s = ctx.config.replica_timeout_s
+
+    async def copy(
+        self,
+        partition: int,
+        source: NodeId,
+        cursor: CopyCursor,
+        is_wanted: Callable[[], bool],
+        on_keys: Callable[[int], None],
+    ) -> bool:
+        """Copy a partition from one source. Returns whether the copy is complete.
+
+        Args:
+            partition: the partition to copy.
+            source: the node to copy from.
+            cursor: how far earlier calls came.
+            is_wanted: asked before each page; the copy stops if it returns False.
+            on_keys: told how many keys each page has fetched.
+
+        Raises:
+            DynamoError: the source or the disk failed; the next call goes on with the same page.
+        """
+        while not cursor.is_compared:
+            if not is_wanted():
+                return False
+            on_keys(await self._copy_page(partition, source, cursor))
+        # Adopt the source's Paxos promises too. Their floor stands in for the stamps of the keys
+        # that it has collected.
+        await self._fetch_promises(source, [partition])
+        return True
+
+    async def _copy_page(self, partition: int, source: NodeId, cursor: CopyCursor) -> int:
+        # Do not stream large pages to a full disk: after a failed commit, each key must be
+        # rechecked.
+        if not self._objects.has_free_space:
+            cursor.is_sampled, cursor.to_stream = True, None
+        if cursor.to_stream is not None:
+            fetched, cursor.to_stream = await self._streamer.fetch_page(source, cursor.to_stream)
+            return fetched
+        page = await self._listed(partition, source, cursor.after)
+        await self._budget.pause(partition, len(page.keys) / PAGE_KEYS_MAX, page.pause_ms)
+        if page.keys and not cursor.is_sampled and self._view.level >= ReadRange.level:
+            cursor.to_stream = await self._objects.steps.run(self._to_stream, partition, page)
+        cursor.is_sampled = True
+        if cursor.to_stream is not None:
+            return 0
+        lacking = [*compress(page.keys, await self._objects.steps.run(self._are_lacking, page))]
+        fetched = await self._puller.pull(source, lacking, self._budget.pace_of(partition))
+        cursor.after, cursor.is_compared = page.last, not page.last
+        return fetched
+
+    def _to_stream(self, partition: int, sample: PartitionPage) -> Range | None:
+        if not self._objects.storage_keys(partition, b"", 1):
+            return range_of(partition_prefix(partition))
+        return range_to_stream(partition, zip(sample.keys, self._are_lacking(sample), strict=True))
+
+    async def _listed(self, partition: int, source: NodeId, after: bytes) -> PartitionPage:
+        trees = self._trees.trees_of(partition)
+        # A root of 0 makes the source list all its keys.
+        root = root_of(self._trees, partition) if trees else 0
+        request = ListPartition(partition, root, after, self._view.ring.epoch)
+        page = await call(self._send, source, request, self._call_timeout_s)
+        if len(page.keys) != len(page.digests):
+            raise ProtocolError("not a page of keys")
+        if page.last and page.last <= after:
+            raise ProtocolError("a page does not continue the one before")
+        if trees and not after and not page.keys:
+            # The roots are equal, but ours includes uncommitted writes. Wait for their commit; if
+            # it fails, the trees are unloaded.
+            await committed(self._trees.barrier)
+            if self._trees.trees_of(partition) is not trees:
+                raise NotReady("the hash trees are being loaded")
+        return page
+
+    def _are_lacking(self, page: PartitionPage) -> list[bool]:
+        ours = held_digests(self._trees, self._objects, page.keys)
+        rows = zip(page.keys, are_held_here(self._view, page.keys), ours, page.digests, strict=True)
+        return [
+            is_held_here and digest != theirs and not self._objects.is_flushed(key)
+            for key, is_held_here, digest, theirs in rows
+        ]

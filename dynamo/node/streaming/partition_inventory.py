@@ -1,0 +1,98 @@
+"""Tells the new replicas of a partition what this node holds of it (`new_replicas.py`)."""
+
+from collections.abc import Sequence
+from functools import partial, reduce
+from operator import xor
+from typing import Final
+
+from dynamo.errors import BadRequest, NotReady, StorageError
+from dynamo.node.context import NodeContext
+from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.stores.stores import Stores
+from dynamo.node.streaming.copy_budget import CopyBudget
+from dynamo.rpc.messages.anti_entropy import ListPartition, PartitionPage
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.trees import MerkleTrees
+
+PAGE_KEYS_MAX: Final = 256
+"""Listing or comparing this many keys takes the event loop about 1 ms, one unit of the pacer."""
+
+
+class Inventory(Part):
+    """Lists the keys of a partition with their digests."""
+
+    def __init__(
+        self, ctx: NodeContext, stores: Stores, budget: CopyBudget, *, page_bytes_max: int
+    ) -> None:
+        self._trees = stores.trees
+        self._steps = stores.objects.steps
+        self._budget = budget
+        self._partitions = ctx.cluster.partitions
+        self._page_bytes_max = page_bytes_max
+
+    def handlers(self) -> Handlers:
+        return {ListPartition: self._on_list}
+
+    def _on_list(self, request: ListPartition, asked: IncomingCall) -> None:
+        """Answer with a page of a partition's keys and digests.
+
+        The request has passed `Epochs.check`, so this node already refuses writes with the
+        placement from before the move.
+        """
+        if not 0 <= request.partition < self._partitions:
+            raise BadRequest(f"there is no partition {request.partition}")
+
+        def respond(error: StorageError | None) -> None:
+            if error is None:
+                self._steps.answer(partial(self._page, request), asked.respond)
+            else:
+                asked.respond(error)
+
+        if not self._trees.complete:
+            raise NotReady("the index of the hash trees is being made")
+        # List keys even if the hash trees are unloaded: on a full disk, each refused write unloads
+        # them again.
+        is_loaded = self._trees.trees_of(request.partition) is not None
+        if request.after:
+            respond(None)
+        elif is_loaded and root_of(self._trees, request.partition) == request.root:
+            asked.respond(PartitionPage([], [], b"", 0))
+        else:
+            # Writes that were accepted before the move are in the trees, but not in the index yet.
+            self._trees.barrier(respond)
+
+    def _page(self, request: ListPartition) -> PartitionPage:
+        entries, more = self._trees.index.page(
+            request.partition, request.after, PAGE_KEYS_MAX, self._page_bytes_max // 2
+        )
+        keys, digests = [], []
+        for _, key, digest in entries:
+            if key is None or digest is None:
+                self._trees.recheck([request.partition])
+                raise NotReady(f"the index of partition {request.partition} is being repaired")
+            keys.append(key)
+            digests.append(digest)
+        pause_ms = self._budget.charge_ms(request.partition, len(keys) / PAGE_KEYS_MAX)
+        return PartitionPage(keys, digests, entries[-1].storage_key if more else b"", pause_ms)
+
+
+def held_digests(trees: MerkleTrees, objects: ObjectStore, keys: Sequence[bytes]) -> list[int]:
+    """The digest of each key's durable copy; 0 if there is no readable one. Reads only the index.
+
+    Raises:
+        StorageError: the disk cannot be read.
+    """
+    indexed = zip(keys, trees.index.digests(keys), strict=True)
+    return [0 if objects.is_lost(key) else digest for key, digest in indexed]
+
+
+def root_of(trees: MerkleTrees, partition: int) -> int:
+    """The digest of all keys of a partition, including writes on their way to the disk.
+
+    Raises:
+        NotReady: its trees are not loaded.
+    """
+    loaded = trees.trees_of(partition)
+    if loaded is None:
+        raise NotReady("the hash trees are being loaded")
+    return reduce(xor, (tree.root for tree in loaded.values()), 0)

@@ -1,0 +1,179 @@
+"""Copies a range of a partition in the order of the disk, in large pages of keys with their states.
+
+That takes a fraction of the work of listing keys and fetching them by name. A stream proves
+nothing: it may leave out any key, because a comparison follows (`partition_copier.py`).
+
+Unless the node is idle and its data in memory, a thread reads each page from the disk first. The
+event loop then reads it from the system's cache and sends it in the same turn, as `state_puller.py`
+requires. A record that fails its checksum is left out.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from functools import partial
+from itertools import compress
+from typing import Final
+
+from dynamo.core.ids import NodeId, prefixes_of
+from dynamo.errors import DynamoError, ProtocolError
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.streaming.copy_budget import (
+    BUSY_PAGE_BYTES_MAX,
+    PAGE_BYTES_MAX,
+    PAGE_BYTES_MIN,
+    CopyBudget,
+)
+from dynamo.node.streaming.primaries import are_held_here
+from dynamo.node.streaming.state_puller import StatePuller, state_units
+from dynamo.rpc.messages.anti_entropy import RangePage, ReadRange
+from dynamo.rpc.messages.replicas import MISSING
+from dynamo.storage.engine import KEY_BYTES_MAX
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.ranges import Range
+from dynamo.storage.records import (
+    PARTITION_BYTES,
+    after_prefix,
+    next_storage_key,
+    partition_prefix,
+    storage_key_of,
+)
+
+_KEY_BYTES: Final = 2048
+"""Merging a small key costs about as much as this many bytes, so a page has 128 to 512 keys."""
+
+_GAIN_MIN: Final = 1 / 16
+"""A range is streamed if its missing keys outnumber the others by this fraction of the sample.
+
+A smaller lead is probably chance.
+"""
+
+
+def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Range | None:
+    """The range where missing keys outnumber the others the most; None if their lead is small.
+
+    It is all of a new partition, and the rest of one whose stream was interrupted.
+
+    Args:
+        partition: the partition to copy.
+        sample: some of its encoded keys, drawn at random, each with whether it is lacking.
+    """
+    prefix = partition_prefix(partition)
+    rows = sorted((storage_key_of(prefix, key), is_lacking) for key, is_lacking in sample)
+    stops = [*(storage_key for storage_key, _ in rows), after_prefix(prefix) or b""][1:]
+    best, best_gain = None, _GAIN_MIN * len(rows)
+    start, gain = prefix, 0
+    for (storage_key, is_lacking), stop in zip(rows, stops, strict=True):
+        gain += 1 if is_lacking else -1
+        if gain < 0:
+            start, gain = next_storage_key(storage_key), 0
+        elif gain > best_gain:
+            best, best_gain = Range(start, stop), gain
+    return best
+
+
+class RangeStreamer(Part):
+    """Fetches ranges from peers, and answers their requests for ranges."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        objects: ObjectStore,
+        puller: StatePuller,
+        budget: CopyBudget,
+    ) -> None:
+        self._view = view
+        self._objects = objects
+        self._puller = puller
+        self._budget = budget
+        self._page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
+        self._asked_bytes = PAGE_BYTES_MIN  # doubles with each page that arrives
+        self._needed_bytes = 0.0
+
+    def handlers(self) -> Handlers:
+        return {ReadRange: self._on_read}
+
+    def _paced(self, partition: int, size_bytes: int, needed_bytes: float = 0.0) -> int:
+        """Limit a page size to what the pacer allows at once, but not below `PAGE_BYTES_MIN`."""
+        allowed_bytes = self._budget.page_bytes(partition, needed_bytes=needed_bytes)
+        return max(min(size_bytes, allowed_bytes), PAGE_BYTES_MIN)
+
+    # -- the source ------------------------------------------------------------------------------
+
+    def _on_read(self, request: ReadRange, asked: IncomingCall) -> None:
+        start, stop = request.start[:KEY_BYTES_MAX], request.stop or None
+        partition = int.from_bytes(start[:PARTITION_BYTES])
+        asked_bytes = request.bytes_max
+        limits = (
+            max(self._paced(partition, asked_bytes), BUSY_PAGE_BYTES_MAX) // _KEY_BYTES,
+            min(self._paced(partition, asked_bytes, asked_bytes), self._page_bytes_max),
+        )
+
+        def read() -> RangePage:
+            return self._page(partition, *self._objects.read_range(start, stop, *limits))
+
+        respond = partial(self._objects.steps.answer, read, asked.respond)
+        if self._budget.has_clients or self._objects.fetcher.is_needed:
+            self._objects.prefetch_range(start, stop, *limits, respond)
+        else:
+            respond()
+
+    def _page(
+        self, partition: int, keys: list[bytes], states: list[bytes], rest: bytes
+    ) -> RangePage:
+        pause_ms = self._budget.charge_ms(partition, state_units(states))
+        if states and len(states[-1]) > self._page_bytes_max:
+            states[-1] = MISSING  # too large for a page; the receiver fetches it separately
+        return RangePage(keys, states, rest, pause_ms)
+
+    # -- the receiver ----------------------------------------------------------------------------
+
+    async def fetch_page(self, source: NodeId, wanted: Range) -> tuple[int, Range | None]:
+        """Store the first page of a range, durably. Returns its number of keys, and what is left.
+
+        Raises:
+            DynamoError: the source or the disk failed.
+        """
+        partition = int.from_bytes(wanted.start[:PARTITION_BYTES])
+        size_bytes = self._paced(partition, self._asked_bytes, self._needed_bytes)
+        request = ReadRange(*wanted, size_bytes, self._view.ring.epoch)
+        clock_s = asyncio.get_running_loop().time
+        began_s, pace = clock_s(), self._budget.pace_of(partition)
+        own: list[tuple[bytes, bytes]] = []
+
+        def states_in(page: RangePage) -> list[tuple[bytes, bytes]]:
+            own[:] = self._own_states(page)
+            return own
+
+        try:
+            page = await self._puller.merged(source, request, states_in, pace)
+        except DynamoError:
+            self._asked_bytes = PAGE_BYTES_MIN
+            raise
+        self._asked_bytes = min(2 * self._asked_bytes, PAGE_BYTES_MAX)
+        if page.rest:
+            # Ask for at most twice this page's size. Small keys gain nothing from larger pages, as
+            # their time goes into merging rather than round trips.
+            needed_bytes = self._budget.needed_bytes(clock_s() - began_s)
+            self._needed_bytes = min(needed_bytes, 2 * sum(map(len, page.states)))
+        states, rest = [state for _, state in own], page.rest
+        if last := page.keys[-1:]:
+            if not all(are_held_here(self._view, last)):  # skip the rest of a bucket not held here
+                bucket = wanted.start[:PARTITION_BYTES] + prefixes_of(last[0])[0]
+                rest = rest and max(rest, after_prefix(bucket) or b"")
+            elif page.states[-1] == MISSING:
+                states.append(await self._puller.pull_large(source, last[0], pace))
+        await self._budget.pause(partition, state_units(states), page.pause_ms)
+        # A damaged storage key at the source may point backwards. The stream then ends, and the
+        # comparison that follows fetches the remaining keys.
+        return len(states), Range(rest, wanted.stop) if rest > wanted.start else None
+
+    def _own_states(self, page: RangePage) -> list[tuple[bytes, bytes]]:
+        if len(page.keys) != len(page.states):
+            raise ProtocolError("not a page of keys with their states")
+        rows = compress(
+            zip(page.keys, page.states, strict=True), are_held_here(self._view, page.keys)
+        )
+        return [row for row in rows if row[1] != MISSING]

@@ -1,0 +1,150 @@
+"""Rebuilds a lost disk (`membership/refill.py`) by copying each partition from its replicas."""
+
+import asyncio
+import logging
+from collections import defaultdict, deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from dynamo.core.ids import NodeId
+from dynamo.core.support.metrics import Gauge, Metric
+from dynamo.errors import DynamoError
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Job, Part
+from dynamo.node.stores.stores import Stores
+from dynamo.node.streaming.copy_budget import PARTITIONS_AT_ONCE
+from dynamo.node.streaming.copy_rate import RefillMeter
+from dynamo.node.streaming.partition_copier import CopyCursor, PartitionCopier
+
+log = logging.getLogger(__name__)
+
+RETRY_S: Final = 0.5
+
+
+@dataclass(slots=True)
+class _PartitionRefill:
+    """The progress of one partition's refill.
+
+    Attributes:
+        stage: identifies its replica set. The refill starts over only if that set changes.
+        cursors: the progress with each source that was begun.
+        copied: the sources that were copied completely.
+        keys: how many were fetched.
+    """
+
+    stage: tuple[int, int]
+    cursors: dict[NodeId, CopyCursor] = field(default_factory=lambda: defaultdict(CopyCursor))
+    copied: set[NodeId] = field(default_factory=set)
+    keys: int = 0
+
+
+class Refiller(Part):
+    """Copies from the remaining sources of a `Refill`, and reports each finished one to it."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        copier: PartitionCopier,
+        meter: RefillMeter,
+    ) -> None:
+        self._view = view
+        self._refill = stores.refill
+        self._inflow = stores.inflow
+        self._copier = copier
+        self._meter = meter
+        self._counters = ctx.counters
+        self._partitions: dict[int, _PartitionRefill] = {}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"refill": self.step}
+
+    def metrics(self) -> Sequence[Metric]:
+        return [
+            Gauge(
+                "refill_bytes_per_second",
+                "the rate at which this node rebuilds a lost disk (refill)",
+                self._meter.bytes_per_s,
+            ),
+            Gauge(
+                "refill_left_seconds",
+                "time until that rebuild (refill) ends; 0 if unknown",
+                self._left_s,
+            ),
+        ]
+
+    def note_chunk_progress(self) -> None:
+        """Note that a page of chunks has arrived, which is progress if a refill is running."""
+        if self._partitions:
+            self._inflow.note()
+            self._meter.note()
+
+    def _left_s(self) -> int:
+        """Estimate the time left, assuming that the other partitions are like the finished ones."""
+        left = [one.keys for one in self._partitions.values() if not one.copied]
+        filled = [one.keys for one in self._partitions.values() if one.copied and one.keys]
+        if not filled:
+            return 0
+        keys = sum(filled) + sum(left)
+        return self._meter.left_s(keys, sum(filled) * len(left) // len(filled) - sum(left))
+
+    async def step(self) -> None:
+        """Try once to copy each partition from each source that is not finished yet."""
+        left = await self._refill.sources()
+        ring, sources = self._view.ring, defaultdict[int, list[NodeId]](list)
+        for source in left:
+            for partition in self._refill.partitions_of(source):
+                sources[partition].append(source)
+        if not self._partitions:
+            self._meter.reset()
+        self._partitions = {partition: self._progress_of(partition) for partition in sources}
+        queue = deque(sorted(sources))
+
+        async def work() -> None:
+            while queue and ring is self._view.ring:
+                nodes = sources[partition := queue.popleft()]
+                # Nearly all data comes from the first source, so rotate the order to spread the
+                # load.
+                first = partition % len(nodes)
+                for node in nodes[first:] + nodes[:first]:
+                    await self._copy(partition, node)
+
+        await asyncio.gather(*(work() for _ in range(PARTITIONS_AT_ONCE)))
+        unheard = {n for p, nodes in sources.items() for n in {*nodes} - self._partitions[p].copied}
+        for source in left:
+            if source not in unheard and ring is self._view.ring:
+                self._refill.compared(source)
+        if self._refill.is_over:
+            self._partitions.clear()
+            self._meter.reset()
+        await asyncio.sleep(RETRY_S)
+
+    def _progress_of(self, partition: int) -> _PartitionRefill:
+        stage = self._view.placement.born_ms, self._view.ring.changed(partition)
+        known = self._partitions.get(partition)
+        return known if known and known.stage == stage else _PartitionRefill(stage)
+
+    async def _copy(self, partition: int, source: NodeId) -> None:
+        def is_wanted() -> bool:
+            return source in self._view.reachable
+
+        def count(keys: int) -> None:
+            self._inflow.note()  # also without keys: comparing a large partition takes seconds
+            if keys:
+                progress.keys += keys
+                self._counters.exchange_keys_pulled += keys
+                self._meter.note()
+
+        progress = self._partitions[partition]
+        if source in progress.copied:
+            return
+        try:
+            if await self._copier.copy(
+                partition, source, progress.cursors[source], is_wanted, count
+            ):
+                progress.copied.add(source)
+        except DynamoError as error:
+            log.debug("a partition is not refilled yet", extra={"reason": str(error)})

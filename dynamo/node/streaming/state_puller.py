@@ -1,0 +1,200 @@
+"""Fetches the states of keys from a peer, many in one message, and merges them into own copies.
+
+A state is sent in the turn of the event loop in which it is read, and merged in the turn in which
+it arrives. Collecting deleted keys relies on this: no old state may be kept in memory.
+
+Every page passes the pacers of both nodes. The peer does not hold its answer back, but says in it
+how long to wait before the next request.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import chain
+from typing import Any, Final
+
+from dynamo.core.ids import NodeId
+from dynamo.errors import ChunksMissing, Corrupted, DeadlineExceeded, DynamoError, ProtocolError
+from dynamo.node.calls import Send, checked
+from dynamo.node.context import NodeContext
+from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.rpc.messages.anti_entropy import ReadStates, StatesHeld
+from dynamo.rpc.messages.base import R, Request
+from dynamo.rpc.messages.chunks import Pace
+from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
+from dynamo.storage.objects import ObjectStore
+
+PAGE_KEYS_MAX: Final = 32
+PAGE_BYTES_MAX: Final = 64 * 1024
+"""The size limit of a page of states. Merging such a page takes the event loop about 1 ms."""
+
+UNIT_BYTES: Final = 16 * 1024
+"""The bytes in one unit of the pacer.
+
+It is small enough that the pacer's lowest rate does not slow requests down, because the pacer
+measures its baseline latency at that rate.
+"""
+
+PAUSE_S_MAX: Final = 10.0
+"""The longest pause that a peer can ask for."""
+
+_States = list[tuple[bytes, bytes]]
+"""Encoded keys with their states."""
+
+FetchChunksAndMerge = Callable[[NodeId, _States, float, Pace], Awaitable[None]]
+"""Fetches the chunks of states, then merges them. Arguments: peer, states, arrival time, pace."""
+
+
+class StatePuller(Part):
+    """Fetches states from peers, and answers their requests for states.
+
+    Attributes:
+        page_bytes_max: the size limit for the keys or states in one message.
+        pulled_bytes: the size of all keys, states and chunks that have arrived.
+        on_chunks: called after each page of chunks, to report progress while one large key is being
+            copied.
+    """
+
+    def __init__(
+        self, ctx: NodeContext, objects: ObjectStore, send: Send, merge_chunked: FetchChunksAndMerge
+    ) -> None:
+        self.page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max)
+        self.pulled_bytes = 0
+        self.on_chunks: list[Callable[[], None]] = []
+        self._ctx = ctx
+        self._objects = objects
+        self._send = send
+        self._call_timeout_s = ctx.config.replica_timeout_s
+        self._fetch_chunks_and_merge = merge_chunked
+
+    def handlers(self) -> Handlers:
+        return {ReadStates: self._on_read}
+
+    def count_chunks(self, size_bytes: int) -> None:
+        """Count a page of chunks that has arrived for a state."""
+        self.pulled_bytes += size_bytes
+        for listener in self.on_chunks:
+            listener()
+
+    def _on_read(self, request: ReadStates, asked: IncomingCall) -> None:
+        respond = partial(self._objects.steps.answer, partial(self._states, request), asked.respond)
+        self._objects.prefetch(request.keys[:PAGE_KEYS_MAX], self.page_bytes_max, respond)
+
+    def _states(self, request: ReadStates) -> StatesHeld:
+        states: list[bytes] = []
+        size_bytes = 0
+        for key in request.keys[:PAGE_KEYS_MAX]:
+            state = self._objects.get(key) or MISSING
+            if size_bytes + len(state) > self.page_bytes_max:
+                # A state larger than a page is charged to the pacer now; the peer fetches it
+                # separately.
+                return StatesHeld(states, self._charge_ms(request, states or [state]))
+            size_bytes += len(state)
+            states.append(state)
+        return StatesHeld(states, self._charge_ms(request, states))
+
+    async def pull(self, peer: NodeId, keys: Sequence[bytes], pace: Pace = Pace.REPAIR) -> int:
+        """Merge what a peer holds of these keys, durably. Returns how many of them it held.
+
+        Raises:
+            DynamoError: the peer did not answer, a state does not decode, or the disk refused.
+        """
+        pulled = start = 0
+        while page := [*keys[start : start + PAGE_KEYS_MAX]]:
+            request = ReadStates(page, pace is Pace.REFILL)
+            held = await self.merged(peer, request, partial(_states_in, page), pace)
+            states = held.states or [await self.pull_large(peer, page[0], pace)]
+            start += len(states)
+            pulled += len(states) - states.count(MISSING)
+            if pause_ms := max(self._charge_ms(request, states), held.pause_ms):
+                await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
+        return pulled
+
+    async def pull_large(self, peer: NodeId, key: bytes, pace: Pace) -> bytes:
+        """Fetch and merge one state of any size; return it or `MISSING`. Only chunks are paced."""
+
+        def states_in(held: CopyHeld) -> _States:
+            return [] if held.data == MISSING else [(key, held.data)]
+
+        try:
+            return (await self.merged(peer, ReplicaGet(key, "", False), states_in, pace)).data
+        except Corrupted:
+            return MISSING
+
+    def _charge_ms(self, request: ReadStates, states: Sequence[bytes]) -> int:
+        """Charge a page to this node's pacer. Returns how long to wait before the next one."""
+        pace = Pace.REFILL if request.is_refill else Pace.REPAIR
+        return charge_ms(self._ctx, pace, state_units(states))
+
+    async def merged(
+        self, peer: NodeId, request: Request[R], states_in: Callable[[R], _States], pace: Pace
+    ) -> R:
+        """Ask a peer, and return its reply once the states in it are merged and on disk.
+
+        Their chunks are fetched at `pace`. The caller charges the pacer for the states themselves.
+
+        Raises:
+            DynamoError: the peer did not answer, a state does not decode, or the disk refused.
+        """
+        ended: asyncio.Future[R | DynamoError] = asyncio.get_running_loop().create_future()
+        clock_s = asyncio.get_running_loop().time
+        until_s = clock_s() + self._call_timeout_s
+        refused: list[tuple[R, float]] = []
+
+        def end(outcome: R | DynamoError) -> None:
+            if not ended.done():  # otherwise the caller was cancelled
+                ended.set_result(outcome)
+
+        def on_reply(_node: NodeId, reply: R | DynamoError) -> None:
+            if isinstance(reply, DynamoError):
+                end(reply)
+                return
+            try:
+                states = states_in(reply)
+            except DynamoError as error:
+                end(error)
+                return
+            self.pulled_bytes += sum(map(len, chain.from_iterable(states)))
+            step = partial(merge, reply, states, arrived_s := clock_s())
+            if arrived_s < until_s:
+                self._objects.steps.start(step, until_s)
+            else:  # a large state, which has had more time
+                step()
+
+        def merge(reply: Any, states: _States, arrived_s: float) -> None:  # noqa: ANN401  an `R`
+            try:
+                # It is in flight until it is merged, and its key may be collected meanwhile.
+                if arrived_s < until_s <= clock_s():
+                    raise DeadlineExceeded(definite=True)
+                self._objects.fetcher.require([key for key, _ in states])
+                self._objects.merge_batch(states, lambda error: end(error or reply))
+            except ChunksMissing:
+                refused.append((reply, arrived_s))
+                end(reply)
+            except DynamoError as error:
+                end(error)
+
+        self._send(peer, request, self._call_timeout_s, on_reply)
+        answer = checked(await ended)
+        for reply, arrived_s in refused:
+            await self._fetch_chunks_and_merge(peer, states_in(reply), arrived_s, pace)
+        return answer
+
+
+def _states_in(keys: Sequence[bytes], held: StatesHeld) -> _States:
+    if len(held.states) > len(keys):
+        raise ProtocolError(f"{len(held.states)} states are no answer for {len(keys)} keys")
+    return [(key, state) for key, state in zip(keys, held.states, strict=False) if state != MISSING]
+
+
+def charge_ms(ctx: NodeContext, pace: Pace, units: float) -> int:
+    """Charge a page of states or chunks to the pacer. Returns how long to wait before the next."""
+    if pace is Pace.REPAIR:
+        return ctx.pacer.charge_ms(units)
+    rate_min = ctx.config.refill_bytes_per_s_min / UNIT_BYTES if pace is Pace.REFILL else 0.0
+    return ctx.pacer.charge_copy_ms(units, rate_min) if pace else 0
+
+
+def state_units(states: Sequence[bytes]) -> float:
+    """The cost, in pacer units, of reading or storing these states or chunks."""
+    return max(len(states) / PAGE_KEYS_MAX, sum(map(len, states)) / UNIT_BYTES)

@@ -1,1 +1,0 @@
-"""Compares replicas by digests and copies what differs: anti-entropy, moves, orphans."""

@@ -1,0 +1,87 @@
+"""Collects expired keys as `collector.py` does tombstones, and counts those not yet collected."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from dynamo.core.expiry.expiry_times import NEVER_MS
+from dynamo.core.reports.tombstones import ExpiredKeys
+from dynamo.core.support.metrics import Gauge, Metric
+from dynamo.node.part import Job
+from dynamo.node.tombstones.collector import SWITCHED_OFF, TombstoneCollector
+
+PAUSE_S_MIN: Final = 5.0
+PAUSE_S_MAX: Final = 60.0
+ENTRIES_PER_PAUSE_S: Final = 20_000
+"""The pause between passes grows by a second per this many keys with a TTL, as all are read."""
+
+COUNTED_ENTRIES: Final = 20_000
+"""With more keys that have a TTL, the expired ones are estimated from a sample of this size."""
+
+SKIPS_MAX: Final = 12
+"""How many passes in a row may be skipped while no key is due.
+
+The limit exists because a pass misses entries that are still being committed.
+"""
+
+
+class ExpiredKeyCollector(TombstoneCollector):
+    """Collects the expired keys of the partitions that this node owns.
+
+    Attributes:
+        waiting: the expired copies on this node at its last pass, whoever has to collect them.
+    """
+
+    waiting = ExpiredKeys()
+    _skips = 0
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"expired keys": self.step}
+
+    def metrics(self) -> Sequence[Metric]:
+        return [
+            Gauge("expiring_keys", "keys with a TTL, expired or not", lambda: self.held),
+            Gauge("expired_keys_waiting", "expired keys not collected", lambda: self.waiting.keys),
+            Gauge(
+                "expired_bytes_waiting",
+                "size of the expired keys not collected",
+                lambda: self.waiting.size_bytes,
+            ),
+        ]
+
+    def _pause_s(self) -> float:
+        return min(max(self.held / ENTRIES_PER_PAUSE_S, PAUSE_S_MIN), PAUSE_S_MAX)
+
+    async def look(self) -> None:
+        """Collect the expired keys that all nodes confirm, and count the remaining ones.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        if self._cluster_ms() < self._store.earliest_ms and self._skips < SKIPS_MAX:
+            self._skips += 1
+            return
+        self._skips, self._store.earliest_ms = 0, NEVER_MS
+        if self._collects:
+            await super().look()
+        self.waiting = await self._count_waiting()
+
+    async def _count_waiting(self) -> ExpiredKeys:
+        partitions = await self._steps.take(self._store.partitions()) if self.held else []
+        sample = partitions[:: 1 + self.held // COUNTED_ENTRIES]
+        keys = size_bytes = 0
+        async for _, expired in self._paced(sample):
+            keys += len(expired.rows)
+            size_bytes += expired.size_bytes
+        if not keys:
+            return ExpiredKeys()
+        return ExpiredKeys(
+            keys=keys * len(partitions) // len(sample),
+            size_bytes=size_bytes * len(partitions) // len(sample),
+            obstacle=self._rounds.obstacle if self._collects else SWITCHED_OFF,
+        )
+
+    def _due_ms(self) -> int:
+        return self._cluster_ms()
+
+    def _count_collected(self, keys: int) -> None:
+        self._counters.expired_keys_collected += keys

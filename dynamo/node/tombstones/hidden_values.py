@@ -1,0 +1,32 @@
+"""Drops the values that a delete hides although their writes have recorded no conflict policy.
+
+Such a key, written by a release up to 0.5.0, reads as deleted only while its bucket shows one value
+(`core/objects/conflicts.py`). The daily scan finds it, and marks the hidden values as replaced.
+Repair spreads that, and the key is then dead under every policy, and collected. No new dot is made,
+so no write that this node has not seen is affected.
+"""
+
+from contextlib import suppress
+from functools import partial
+
+from dynamo.core.encoding.codec import decode_siblings, encode_siblings, has_one_sibling
+from dynamo.core.ids import decode_key
+from dynamo.core.objects.conflicts import hidden_by_the_dead
+from dynamo.errors import CodecError
+from dynamo.node.calls import committed
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.storage.objects import ObjectStore
+
+
+async def drop_hidden_values(
+    view: ClusterView, time: ClusterTime, objects: ObjectStore, key: bytes, encoded: bytes | None
+) -> None:
+    """Check the durable state of an encoded key, for the scrubber. Raises what a merge raises."""
+    if not encoded or has_one_sibling(encoded):
+        return
+    with suppress(CodecError):  # reads report a malformed value
+        state, properties = decode_siblings(encoded), view.properties.of(decode_key(key)[:2])
+        hidden = properties and hidden_by_the_dead(state, properties.conflicts, time.passed_ms())
+        if hidden and objects.newest(key) == encoded:
+            await committed(partial(objects.merge, key, encode_siblings(state.supersede(hidden))))

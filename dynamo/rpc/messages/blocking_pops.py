@@ -1,0 +1,42 @@
+"""Messages for clients that wait in blocking pops (`node/extensions/blocking_pops/waiters.py`)."""
+
+from msgspec import Struct
+
+from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Items, Request, request
+
+
+class Ticket(Struct, frozen=True, array_like=True, gc=False):
+    """One client's wait for one key.
+
+    Attributes:
+        number: unique at the client's node.
+        key: the encoded key.
+        kind: the data type that the key must have.
+        since_ms: when the wait began, in cluster time. The oldest ticket is woken first.
+    """
+
+    number: int
+    key: bytes
+    kind: str
+    since_ms: int
+
+
+@request(140, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class ChangeTickets(Request[Done]):
+    """Changes the sender's tickets at a primary of their keys, and renews their lease.
+
+    Attributes:
+        is_first: this message replaces all earlier tickets. A message without it fails if the
+            primary has lost the earlier ones.
+    """
+
+    is_first: bool
+    issued: Items[Ticket]
+    withdrawn: Items[int]
+
+
+@request(141, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class WakeTickets(Request[Done]):
+    """Wakes blocked clients by ticket number: the sender has an element for each one to pop."""
+
+    numbers: Items[int]

@@ -1,0 +1,31 @@
+"""Promises and changes of coordinator. Ballots and stamps travel with reads and writes."""
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from dynamo.core.versioning.stamps import TERM_BYTES
+from dynamo.rpc.messages.base import Awaits, EpochCheck, Items, Reply, Request, reply, request
+
+
+@reply(150)
+class Promised(Reply):
+    """A node's Paxos promises: the term of each requested partition, and its floor for stamps."""
+
+    terms: Items[Annotated[bytes, Meta(max_length=TERM_BYTES)]]
+    floor_us: Annotated[int, Meta(ge=0)]
+
+
+@request(151, fence=EpochCheck.KNOWN, is_write=False, awaits=Awaits.NOTHING, level=4)
+class ReadPromises(Request[Promised]):
+    """Asks for the Paxos terms that a node has promised for these partitions."""
+
+    partitions: Items[int]
+    epoch: int
+
+
+@request(152, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class EndTerm(Request[Promised]):
+    """Asks a node to stop coordinating a partition. It answers when its updates have ended."""
+
+    partition: int

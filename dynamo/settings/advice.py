@@ -1,0 +1,99 @@
+"""Warnings about settings with which a node starts, but will not do what its operator expects."""
+
+from collections.abc import Iterator
+from typing import Final, cast
+
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_rules import DEFAULTS, coerce_properties
+from dynamo.errors import BadRequest
+from dynamo.settings.schema import ClusterConfig, NodeConfig, is_loopback
+
+_QUORUMS: Final = ("r", "w", "rw", "pr", "pw", "dw", "node_confirms")
+
+
+def warnings_about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterator[str]:
+    """A warning for each questionable setting, with cause and remedy."""
+    if node.replica_timeout_s > cluster.stragglers_s_max:
+        yield (
+            f"[node] replica_timeout_s is {node.replica_timeout_s:g}, but"
+            f" {cluster.stragglers_s_max:g} is used, since no message may be older than [cluster]"
+            " stragglers_s_max; lower the first, or raise the second on all nodes"
+        )
+    if "~" in node.data_dir.parts:
+        yield (
+            f"[node] data_dir is {node.data_dir}, in a directory that is named ~;"
+            " write the full path for the home directory"
+        )
+    if any("*" in name for name in node.http_names):
+        yield "[node] http_names has a *, which matches no host; list each name in full"
+    yield from _warnings_about_addresses(node)
+    yield from _warnings_about_quorums(cluster)
+
+
+def warnings_about_open_ports(node: NodeConfig) -> Iterator[str]:
+    """A sentence for each port that other machines can use without proving who they are."""
+    if node.has_open_client_port:
+        yield (
+            f"anybody who reaches {node.http_address} can read and delete everything;"
+            ' `dynamo cert create`, `dynamo user add` and [node] logins = "required" change that'
+        )
+    if node.has_open_peer_port:
+        yield (
+            f"anybody who reaches {node.rpc_address} can pose as a node;"
+            ' `dynamo cert create`, [node] certs_dir and peer_tls = "require" change that'
+        )
+
+
+def _warnings_about_quorums(cluster: ClusterConfig) -> Iterator[str]:
+    tables = {"bucket_defaults": cluster.bucket_defaults, "type_defaults": cluster.type_defaults}
+    tables |= {f"bucket_types.{name}": given for name, given in cluster.types.items()}
+    for title, given in tables.items():
+        properties = {**DEFAULTS, **coerce_properties(given)[0]}
+        n_val = cast("int", properties["n_val"])
+        for name in _QUORUMS:
+            if isinstance(count := properties[name], int) and count > n_val:
+                yield (
+                    f"[cluster.{title}] {name} is {count}, but n_val is {n_val}, so requests that"
+                    f" use this default are refused; lower {name}, or raise n_val"
+                )
+
+
+def _warnings_about_addresses(node: NodeConfig) -> Iterator[str]:
+    hosts = [node.advertised_rpc.host, *(seed.address.host for seed in node.seeds)]
+    remote = [host for host in hosts if not is_loopback(host)]
+    if remote and is_loopback(node.rpc_host):
+        yield (
+            f"[node] rpc_host is {node.rpc_host}, which other machines cannot reach, but seeds or"
+            f" advertise_host name {remote[0]}; set rpc_host to this machine's address"
+        )
+    elif remote and node.advertise_host and is_loopback(node.advertise_host):
+        yield (
+            f"[node] advertise_host is {node.advertise_host}, which other machines cannot reach,"
+            f" but seeds name {remote[0]}; set it to this machine's address"
+        )
+    used = dict(node.seeds)
+    for seed, address in node.seeds:
+        if address != used[seed]:
+            yield (
+                f"[node] seeds has {seed} at {address} and at {used[seed]}, and only the last is"
+                " used; give each seed its own node_id"
+            )
+    if node.node_id in used and used[node.node_id].port != node.rpc_port:
+        yield (
+            f"[node] seeds has this node at {used[node.node_id]}, but rpc_port is {node.rpc_port};"
+            " each seed needs the node_id and the rpc_port of its node"
+        )
+
+
+def warnings_about_size(nodes: int, defaults: Properties) -> Iterator[str]:
+    """A sentence if a cluster has too few nodes for a write with the default properties."""
+    try:
+        quorum = defaults.write_quorum()
+    except BadRequest:  # it is above n_val, and no number of nodes helps
+        return
+    if nodes < (needed := max(quorum.needed, quorum.pw)):
+        yield (
+            f"writes fail until more nodes join: they need {needed} nodes (n_val is {quorum.n}),"
+            f" and the cluster has {nodes}; start more nodes with this one in [node] seeds, or set"
+            f" [cluster] bucket_defaults and type_defaults to {{ n_val = {nodes} }}"
+        )

@@ -1,0 +1,537 @@
+"""All settings, with meanings, units, limits and defaults.
+
+`ClusterConfig` must be equal on all nodes and is compared in every handshake. `NodeConfig` may
+differ between nodes and change at every start. `toml_files.py` reads both from TOML files and uses
+the limits and descriptions in the annotations here for its error messages. The constructors check
+relations between settings, so no invalid combination can be created.
+"""
+
+import hashlib
+import ipaddress
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Annotated, Final, Literal, NamedTuple
+
+import msgspec
+
+from dynamo.core.buckets.property_rules import coerce_properties
+from dynamo.core.cluster.ring import PARTITIONS_MAX
+from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, Address, NodeId
+from dynamo.core.rebalancing.waves import WAVE_BYTES_MAX
+from dynamo.errors import ConfigError
+
+HASH_NAME: Final = "mmh3_x64_128"
+"""The hash that places keys on the ring."""
+
+FORMAT: Final = 2
+"""Rises when old nodes cannot read the new form of keys, values, clocks or tokens."""
+
+PARTITIONS_MIN: Final = 8
+
+BUCKET_SETTINGS: Final = "bucket_types"
+"""The name of the digest of bucket types and defaults in a fingerprint."""
+
+STATE_BYTES_MAX: Final = 60 * 2**20
+"""The most data of one key that fits into a message between nodes."""
+
+MAP_BYTES_UNLIMITED: Final = 2**46
+"""The highest `map_bytes_max`, which stands for the size of the disk."""
+
+MAP_BYTES_MIN_UNLIMITED: Final = 64 * 2**30
+"""The least address space that a store without a limit takes."""
+
+WILDCARD_HOSTS: Final = frozenset({"0.0.0.0", "::"})
+"""Hosts that a node can listen on, but nobody can connect to."""
+
+Durability = Literal["fsync", "os"]
+Join = Literal["auto", "ask"]
+Logins = Literal["off", "trial", "required"]
+PeerTls = Literal["accept", "offer", "require"]
+LogLevel = Literal["debug", "info", "warning", "error"]
+LogFormat = Literal["text", "json"]
+
+# Error messages continue with these descriptions: "... but must be ...".
+_NAME = msgspec.Meta(
+    pattern=r"\A[a-z0-9][a-z0-9._-]{0,63}\Z",
+    description="1 to 64 of a-z 0-9 . _ - with a letter or digit first",
+)
+_Name = Annotated[str, _NAME]
+_NodeId = Annotated[NodeId, _NAME]
+_Zone = Annotated[str, msgspec.Meta(max_length=64, description="a text of up to 64 characters")]
+_Host = Annotated[
+    str, msgspec.Meta(pattern=r"\A[^\s/@]{1,253}\Z", description="a host name or address, no port")
+]
+_AdvertiseHost = Annotated[
+    str,
+    msgspec.Meta(
+        pattern=r"\A[^\s/@]{0,253}\Z", description='a host name or address, no port, or ""'
+    ),
+]
+_HostNames = Annotated[
+    tuple[Annotated[str, msgspec.Meta(pattern=r"\A[^\s/@:]{1,253}\Z")], ...],
+    msgspec.Meta(description="a list of host names, no ports"),
+]
+# An origin must be spelled exactly as browsers send it, or it would match no request.
+_ORIGIN = (
+    r"\A(?!http:.*:80\Z|https:.*:443\Z)"
+    r"[a-z][a-z0-9+.-]*://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[1-9][0-9]{0,4})?\Z"
+)
+_Origins = Annotated[
+    tuple[Annotated[str, msgspec.Meta(pattern=_ORIGIN)], ...],
+    msgspec.Meta(
+        description='a list of origins such as "http://localhost:5173": in lower case, without a'
+        " wildcard, a final slash or a default port"
+    ),
+]
+_Port = Annotated[
+    int, msgspec.Meta(ge=1, le=65535, description="a port, a whole number from 1 to 65535")
+]
+_OptionalPort = Annotated[
+    int, msgspec.Meta(ge=0, le=65535, description="a port from 1 to 65535, or 0 for none")
+]
+_Weight = Annotated[int, msgspec.Meta(ge=0, le=1000, description="a whole number from 0 to 1000")]
+_Bytes = Annotated[
+    int,
+    msgspec.Meta(
+        ge=2**20, le=2**46, description="a whole number of bytes, 1 MiB (1048576) to 64 TiB"
+    ),
+]
+_ByteRate = Annotated[
+    int, msgspec.Meta(ge=0, le=2**40, description="a whole number of bytes a second, 0 to 1 TiB")
+]
+_WaveBytes = Annotated[
+    int, msgspec.Meta(ge=1, le=2**46, description="a whole number of bytes, 1 to 64 TiB")
+]
+_StateBytes = Annotated[
+    int,
+    msgspec.Meta(
+        ge=2**20,
+        le=STATE_BYTES_MAX,
+        description=f"a whole number of bytes, 1 MiB (1048576) to {STATE_BYTES_MAX}",
+    ),
+]
+_Rate = Annotated[
+    int, msgspec.Meta(ge=0, le=2**46, description="a whole number of bytes, or 0 for no limit")
+]
+_Count = Annotated[
+    int, msgspec.Meta(ge=1, le=1_000_000, description="a whole number from 1 to 1000000")
+]
+_Seconds = Annotated[
+    float, msgspec.Meta(ge=0.01, le=3600, description="a number of seconds from 0.01 to 3600")
+]
+_Age = Annotated[
+    float, msgspec.Meta(ge=1, le=10 * 365 * 86400, description="a number of seconds from 1 on")
+]
+_ClockOffset = Annotated[
+    float,
+    msgspec.Meta(ge=-86_400, le=86_400, description="a number of seconds from -86400 to 86400"),
+]
+_Milliseconds = Annotated[
+    float, msgspec.Meta(ge=1, le=60_000, description="a number of milliseconds from 1 to 60000")
+]
+_Switch = Annotated[bool, msgspec.Meta(description="true or false")]
+_Phi = Annotated[float, msgspec.Meta(ge=0.1, le=100, description="a number from 0.1 to 100")]
+_Partitions = Annotated[
+    int,
+    msgspec.Meta(
+        ge=PARTITIONS_MIN,
+        le=PARTITIONS_MAX,
+        description=f"a power of two from {PARTITIONS_MIN} to {PARTITIONS_MAX}",
+    ),
+]
+_Properties = Annotated[
+    Mapping[str, object], msgspec.Meta(description="a table of bucket properties")
+]
+_BucketTypes = Annotated[
+    Mapping[str, Mapping[str, object]],
+    msgspec.Meta(description="a table of tables: bucket type, its properties"),
+]
+
+
+class Seed(NamedTuple):
+    """A node that others ask about the cluster when they join; written `n1@10.0.0.1:9098`."""
+
+    node_id: NodeId
+    address: Address
+
+
+_Seeds = Annotated[tuple[Seed, ...], msgspec.Meta(description='a list of "id@host:port"')]
+_Addresses = Annotated[
+    Mapping[NodeId, Address], msgspec.Meta(description='a table of id = "host:port"')
+]
+_DataDir = Annotated[Path, msgspec.Meta(description="the path of a directory")]
+_Durability = Annotated[Durability, msgspec.Meta(description='"fsync" or "os"')]
+_Join = Annotated[Join, msgspec.Meta(description='"auto" or "ask"')]
+_Logins = Annotated[Logins, msgspec.Meta(description='"off", "trial" or "required"')]
+_PeerTls = Annotated[PeerTls, msgspec.Meta(description='"accept", "offer" or "require"')]
+_OptionalPath = Annotated[str, msgspec.Meta(pattern=r"^[^\x00]*$", description='a path, or ""')]
+_LogLevel = Annotated[LogLevel, msgspec.Meta(description='"debug", "info", "warning" or "error"')]
+_LogFormat = Annotated[LogFormat, msgspec.Meta(description='"text" or "json"')]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterConfig:
+    """The settings that must be equal on all nodes of a cluster.
+
+    Attributes:
+        name: the name of the cluster. Nodes of clusters with other names are refused.
+        partitions: number of equal parts of the key space, the unit of placement and transfer
+            (Dynamo 6.2). A power of two that can never change; about 50 for each expected node.
+        bucket_types: by type name, the default properties of its buckets where they differ from
+            Riak's. Their paths are `/types/NAME/buckets/...`.
+        bucket_defaults: properties of buckets without a type, where they differ from Riak's.
+        type_defaults: default properties of all bucket types. A type created while the cluster runs
+            keeps the defaults that it was created with.
+        stragglers_s_max: seconds after which no request or message has any effect any more.
+            Best several times `replica_timeout_s`: a replica that fails a write later than this is
+            not replaced, and gets no hint. Deleted keys are collected only after eight times this.
+    """
+
+    name: _Name = "dynamo"
+    partitions: _Partitions = 256
+    bucket_types: _BucketTypes = field(default_factory=dict)
+    bucket_defaults: _Properties = field(default_factory=dict)
+    type_defaults: _Properties = field(default_factory=dict)
+    stragglers_s_max: _Seconds = 10.0
+
+    def __post_init__(self) -> None:
+        if self.partitions & (self.partitions - 1):
+            raise ConfigError(
+                f"[cluster] partitions is {self.partitions}, but must be a power of two"
+                f" from {PARTITIONS_MIN} to {PARTITIONS_MAX}"
+            )
+        if own := sorted({"active", "claimant"} & self.type_defaults.keys()):
+            raise ConfigError(
+                f"[cluster] type_defaults cannot hold {own[0]}: each type has its own"
+            )
+        for name in self.bucket_types:
+            if name in ("default", "any"):
+                raise ConfigError(
+                    f"[cluster] bucket_types cannot hold {name!r}: that name is reserved"
+                    + ("; set bucket_defaults instead" if name == "default" else "")
+                )
+            if not 0 < len(name.encode()) <= BUCKET_TYPE_BYTES_MAX:
+                raise ConfigError(
+                    f"[cluster] bucket_types holds the name {name!r:.80},"
+                    f" but a type's name has 1 to {BUCKET_TYPE_BYTES_MAX} bytes"
+                )
+
+    @property
+    def types(self) -> Mapping[str, Mapping[str, object]]:
+        """The properties of each bucket type, including `type_defaults`."""
+        return {name: {**self.type_defaults, **own} for name, own in self.bucket_types.items()}
+
+    def fingerprint(self) -> str:
+        """The values that must be equal on all nodes, as text that a refusal can show."""
+        return (
+            f"partitions={self.partitions} hash={HASH_NAME} format={FORMAT}"
+            f" stragglers_s_max={self.stragglers_s_max:g}{self._bucket_settings()}"
+        )
+
+    def _bucket_settings(self) -> str:
+        """A short digest of the bucket types and defaults; "" if none are set."""
+        if not (self.bucket_types or self.bucket_defaults or self.type_defaults):
+            return ""
+        given = [
+            {name: coerce_properties(properties)[0] for name, properties in self.types.items()},
+            coerce_properties(self.bucket_defaults)[0],
+        ]
+        if self.type_defaults:
+            given.append(coerce_properties(self.type_defaults)[0])
+        text = json.dumps(given, sort_keys=True, default=str)
+        return f" {BUCKET_SETTINGS}={hashlib.blake2b(text.encode(), digest_size=4).hexdigest()}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeConfig:
+    """The settings of one node.
+
+    Attributes:
+        node_id: the node's id, unique in its cluster. It can never change.
+        data_dir: directory of its data; relative to the directory of the settings file.
+        http_host: host on which it listens for clients.
+        http_port: port on which it listens for clients.
+        http_names: host names that clients may use for this node if `http_host` is on loopback,
+            besides addresses, `localhost`, `http_host` and `advertise_host`. Requests with other
+            names are refused, because a web page may have sent them: its own name can be made to
+            resolve to this machine (DNS rebinding).
+        http_origins: origins whose web pages may use buckets and keys (CORS), but not `/admin`.
+        redis_port: port of `http_host` on which it listens for Redis clients; 0 for none.
+        redis_advertise_host: the host that nodes, as Sentinels, name to Redis clients for this
+            node; "" for `advertise_host` or `http_host`. Set it behind address translation.
+        redis_advertise_port: the port that they name; 0 for `redis_port`.
+        rpc_host: host on which it listens for other nodes.
+        rpc_port: port on which it listens for other nodes.
+        link_port: port of `rpc_host` on which it listens for other regions; 0 for none. Needs
+            `certs_dir`, except on loopback.
+        link_queue_keys_max: the most written keys that wait in memory for one other region.
+            Comparisons find the others.
+        link_bytes_per_s_max: the most bytes per second that it sends to fill other regions and to
+            let them catch up; 0 for no limit. New writes are not limited.
+        advertise_host: host at which other nodes and clients can reach it; "" for `rpc_host` and
+            `http_host`. Required if either is a wildcard such as 0.0.0.0.
+        seeds: nodes to ask about the cluster when joining, written "id@host:port". Best the same
+            few on all nodes, including themselves. The one with the lowest id founds the cluster
+            and takes in others once a second seed answers. List two or more: a sole seed that loses
+            its disk may found a second cluster. Without seeds, a node founds a cluster of its own.
+        peer_addresses: by node id, addresses to dial instead of those that the nodes advertise.
+        zone: nodes of one zone may fail together (a rack, a room), so the replicas of a key are
+            spread over zones first.
+            Counts when the node joins; `dynamo cluster change --zone` changes it later.
+        machine: nodes of one machine fail together, so they hold different keys; "" if this node
+            has its machine to itself. `dynamo serve --processes` sets it. Needs level 2.
+        weight: this node's share of the data relative to other nodes; 0 for a gateway, which serves
+            clients and holds no partitions, and needs level 2. Counts when it joins;
+            `dynamo cluster change --weight` changes it later.
+        join: whether the cluster takes this node in by itself when it is new ("auto"), or waits for
+            `dynamo cluster change` ("ask"), for example to let it replace another node.
+        logins: whether clients need a user and a password. "off": only to manage users. "trial":
+            what would be refused is counted and logged, and served. "required": it is refused.
+        certs_dir: the node's folder from `dynamo cert create`; relative to the directory of the
+            settings file. With it, nodes prove themselves to each other, and the ports for clients
+            take TLS besides plain connections.
+        peer_tls: how a node with `certs_dir` talks to other nodes. "require": only with TLS.
+            "offer": it dials with TLS, and takes both. "accept": it dials without, and takes both.
+        http_cert: a PEM file with the certificates that clients are shown instead of the node's
+            own; relative like `certs_dir`.
+        http_key: the PEM file with the key of `http_cert`, unless that file has the key too.
+        durability: when a write counts as durable. "fsync": when it is on disk. "os": when the
+            operating system has it, so it survives the end of the process, but not of the machine.
+        map_bytes_max: the largest size of the store, in bytes. The default leaves it to the disk.
+        queued_bytes_max: bytes of writes that may wait for the disk; further writes are refused. At
+            least `object_bytes_max`. While half of it is free, a write of any size is accepted.
+        heartbeat_interval_s: seconds between heartbeats to each peer.
+        gossip_interval_s: seconds between exchanges of cluster metadata with a random peer.
+        suspect_phi: how improbable a peer's silence must be before it is suspected, as -log10 of
+            the probability (phi-accrual).
+        replica_timeout_s: seconds after which a replica that does not answer counts as failed for a
+            request; at most `request_timeout_s`. If `stragglers_s_max` is lower, that is used.
+        request_timeout_s: seconds for a whole client request that names no timeout.
+        object_bytes_max: the largest object, in bytes, including its metadata.
+        siblings_max: the most siblings of one key; a write that would exceed this is refused.
+        siblings_bytes_max: the most bytes of all siblings of one key; a write that would exceed
+            this is refused. Simultaneous writes can exceed it anyway. Nodes then send such a
+            key in parts of this size.
+        requests_in_flight_max: the most client requests in progress; further ones are refused.
+        queue_s_max: the longest that a client request should wait, in seconds. When the node has
+            been overloaded for twice this time, it refuses requests that would wait longer.
+        hinted_handoff: whether hints are delivered; they are stored in any case.
+        handoff_interval_s: seconds between checks for hints whose target is reachable again.
+        hints_bytes_max: the most bytes of hints; further hints are refused. When three quarters are
+            used, the oldest hints are dropped, but only if all other primaries of their keys have
+            the data.
+        hint_age_s_max: seconds after which an undelivered hint is dropped, under the same
+            condition. The node must also have run for this time, because its clock may have been
+            wrong before.
+        read_repair: whether a read updates replicas that are behind.
+        anti_entropy: whether replicas compare their data and repair differences.
+        anti_entropy_interval_s: seconds between comparisons with a peer.
+        tombstone_collection: whether tombstones that all replicas hold are collected.
+        foreground_p99_ms_min: background work does not slow down while the 99th percentile of
+            client requests is below this, in milliseconds. Raise it for faster moves and repair.
+        foreground_p99_ms_max: background work slows down while the 99th percentile of client
+            requests is above this, in milliseconds, or above 1.5 times its value without such work
+            (2.5 times while partitions move).
+        refill_bytes_per_s_min: the rate at which this node sends or receives lost replicas however
+            slow requests get: in a refill, and when a dead node is replaced. 0: requests go first.
+        wave_bytes_max: how much a node copies in one wave of a move; at least four partitions. The
+            setting of the node that proposes the wave counts.
+        clock_offset_s: for experiments: seconds by which this node's wall clock is wrong. Timeouts
+            and intervals are not affected.
+        log_level: the lowest level that is logged.
+        log_format: "text", or "json" for one JSON object per line.
+    """
+
+    node_id: _NodeId
+    data_dir: _DataDir
+    http_host: _Host = "127.0.0.1"
+    http_port: _Port = 8098
+    http_names: _HostNames = ()
+    http_origins: _Origins = ()
+    redis_port: _OptionalPort = 0
+    redis_advertise_host: _AdvertiseHost = ""
+    redis_advertise_port: _OptionalPort = 0
+    rpc_host: _Host = "127.0.0.1"
+    rpc_port: _Port = 9098
+    link_port: _OptionalPort = 0
+    link_queue_keys_max: _Count = 100_000
+    link_bytes_per_s_max: _Rate = 0
+    advertise_host: _AdvertiseHost = ""
+    seeds: _Seeds = ()
+    peer_addresses: _Addresses = field(default_factory=dict)
+    zone: _Zone = ""
+    machine: _Zone = ""
+    weight: _Weight = 1
+    join: _Join = "auto"
+    logins: _Logins = "off"
+    certs_dir: _OptionalPath = ""
+    peer_tls: _PeerTls = "require"
+    http_cert: _OptionalPath = ""
+    http_key: _OptionalPath = ""
+    durability: _Durability = "fsync"
+    map_bytes_max: _Bytes = MAP_BYTES_UNLIMITED
+    queued_bytes_max: _Bytes = 64 * 2**20
+    heartbeat_interval_s: _Seconds = 0.5
+    gossip_interval_s: _Seconds = 0.5
+    suspect_phi: _Phi = 8.0
+    replica_timeout_s: _Seconds = 2.0
+    request_timeout_s: _Seconds = 60.0
+    object_bytes_max: _Bytes = 50 * 2**20
+    siblings_max: _Count = 100
+    siblings_bytes_max: _StateBytes = 60 * 2**20
+    requests_in_flight_max: _Count = 4096
+    queue_s_max: _Seconds = 0.35
+    hinted_handoff: _Switch = True
+    handoff_interval_s: _Seconds = 2.0
+    hints_bytes_max: _Bytes = 2**30
+    hint_age_s_max: _Age = 7 * 86400.0
+    read_repair: _Switch = True
+    anti_entropy: _Switch = True
+    anti_entropy_interval_s: _Seconds = 5.0
+    tombstone_collection: _Switch = True
+    foreground_p99_ms_min: _Milliseconds = 3.0
+    foreground_p99_ms_max: _Milliseconds = 100.0
+    refill_bytes_per_s_min: _ByteRate = 32 * 2**20
+    wave_bytes_max: _WaveBytes = WAVE_BYTES_MAX
+    clock_offset_s: _ClockOffset = 0.0
+    log_level: _LogLevel = "info"
+    log_format: _LogFormat = "text"
+
+    def __post_init__(self) -> None:
+        for name in ("http_host", "rpc_host", "advertise_host", "redis_advertise_host"):
+            if not _is_host(host := getattr(self, name)):
+                raise ConfigError(
+                    f"[node] {name} is {host!r}, but must be a host name or address without port"
+                    " or brackets; http_port and rpc_port set the ports"
+                )
+        has_wildcard = not WILDCARD_HOSTS.isdisjoint((self.rpc_host, self.http_host))
+        if has_wildcard and not self.advertise_host:
+            raise ConfigError(
+                "[node] advertise_host is empty, but must be set to what others can dial,"
+                " as rpc_host or http_host is a wildcard"
+            )
+        for name in ("advertise_host", "redis_advertise_host"):
+            if (host := getattr(self, name)) in WILDCARD_HOSTS:
+                raise ConfigError(f"[node] {name} is {host!r}, but must be what others can dial")
+        if (self.redis_advertise_host or self.redis_advertise_port) and not self.redis_port:
+            raise ConfigError("[node] a Redis address is advertised, but redis_port is not set")
+        if self.rpc_port == self.http_port and (has_wildcard or self.rpc_host == self.http_host):
+            raise ConfigError(f"[node] rpc_port is {self.rpc_port}, but must differ from http_port")
+        if self.redis_port and self.redis_port in (self.http_port, self.rpc_port):
+            raise ConfigError(
+                f"[node] redis_port is {self.redis_port}, but must differ from the other ports"
+            )
+        if self.link_port and self.link_port in (self.http_port, self.rpc_port, self.redis_port):
+            raise ConfigError(
+                f"[node] link_port is {self.link_port}, but must differ from the other ports"
+            )
+        if self.replica_timeout_s > self.request_timeout_s:
+            raise ConfigError(
+                f"[node] replica_timeout_s is {self.replica_timeout_s:g}, but must be"
+                f" at most request_timeout_s ({self.request_timeout_s:g})"
+            )
+        if self.queued_bytes_max < self.object_bytes_max:
+            raise ConfigError(
+                f"[node] queued_bytes_max is {self.queued_bytes_max}, but must be"
+                f" at least object_bytes_max ({self.object_bytes_max})"
+            )
+        self._check_locks()
+
+    def _check_locks(self) -> None:
+        if self.peer_tls != "require" and not self.certs_dir:
+            raise ConfigError(f"[node] peer_tls is {self.peer_tls!r}, but needs certs_dir")
+        if self.http_key and not self.http_cert:
+            raise ConfigError("[node] http_key is set, but needs http_cert")
+        if self.logins == "required" and self.has_open_peer_port:
+            raise ConfigError(
+                '[node] logins is "required", but needs certs_dir and peer_tls = "require":'
+                f" whoever reaches {self.rpc_address} could pose as a node, and make a user"
+            )
+
+    @property
+    def requires_peer_tls(self) -> bool:
+        """Whether only nodes with a certificate are accepted."""
+        return bool(self.certs_dir) and self.peer_tls == "require"
+
+    @property
+    def dials_with_tls(self) -> bool:
+        """Whether its own connections to other nodes use TLS."""
+        return bool(self.certs_dir) and self.peer_tls != "accept"
+
+    @property
+    def has_open_peer_port(self) -> bool:
+        """Whether other machines may connect as nodes without a certificate."""
+        return not (self.requires_peer_tls or is_loopback(self.rpc_host))
+
+    @property
+    def has_open_client_port(self) -> bool:
+        """Whether other machines may make requests without a login."""
+        return not (self.logins == "required" or is_loopback(self.http_host))
+
+    @property
+    def http_address(self) -> Address:
+        """The address on which the node listens for clients."""
+        return Address(self.http_host, self.http_port)
+
+    @property
+    def redis_address(self) -> Address:
+        """The address on which the node listens for Redis clients, if it has a `redis_port`."""
+        return Address(self.http_host, self.redis_port)
+
+    @property
+    def rpc_address(self) -> Address:
+        """The address on which the node listens for other nodes."""
+        return Address(self.rpc_host, self.rpc_port)
+
+    @property
+    def link_address(self) -> Address:
+        """The address on which the node listens for other regions, if it has a `link_port`."""
+        return Address(self.rpc_host, self.link_port)
+
+    @property
+    def advertised_http(self) -> Address:
+        """The address that the node advertises to clients."""
+        return Address(self.advertise_host or self.http_host, self.http_port)
+
+    @property
+    def advertised_redis(self) -> Address | None:
+        """The address that Sentinels name to Redis clients; None without a `redis_port`."""
+        host = self.redis_advertise_host or self.advertised_http.host
+        return (
+            Address(host, self.redis_advertise_port or self.redis_port) if self.redis_port else None
+        )
+
+    @property
+    def advertised_rpc(self) -> Address:
+        """The address that the node advertises to other nodes."""
+        return Address(self.advertise_host or self.rpc_host, self.rpc_port)
+
+
+def with_safe_timeout(node: NodeConfig, cluster: ClusterConfig) -> NodeConfig:
+    """The settings that a node runs with: `replica_timeout_s` is at most `stragglers_s_max`.
+
+    A message has no effect after its timeout, and `node/tombstones/collector.py` relies on that
+    bound. The timeout gives way, because the bound must stay equal on all nodes.
+    """
+    return replace(node, replica_timeout_s=min(node.replica_timeout_s, cluster.stragglers_s_max))
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can reach a host."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def _is_host(text: str) -> bool:
+    try:
+        if ":" in text:
+            ipaddress.IPv6Address(text)
+        else:
+            text.encode("idna")
+    except ValueError:
+        return False
+    return text.isprintable()

@@ -1,0 +1,381 @@
+"""Reads, checks and writes settings files (TOML).
+
+The message for each mistake names the file, the setting, its value and the allowed values, because
+users have no other help. Unknown settings are errors, and the message names the most similar known
+one: a misspelt setting that is silently ignored would be worse than a node that does not start.
+"""
+
+import difflib
+import json
+import os
+import re
+import tomllib
+import unicodedata
+from collections.abc import Callable, Container, Mapping
+from contextlib import suppress
+from dataclasses import MISSING, dataclass, fields, replace
+from pathlib import Path
+from typing import Final, TypeVar, get_type_hints
+
+import msgspec
+
+from dynamo.core.buckets.property_rules import (
+    DEFAULTS,
+    TYPE_DEFAULTS,
+    allowed_values,
+    coerce_properties,
+    complete_type,
+    contradictions,
+    known_names,
+    nearest_name,
+    own_errors,
+)
+from dynamo.core.buckets.property_settings import misplaced_errors
+from dynamo.core.ids import Address, Bucket, NodeId, is_node_id
+from dynamo.errors import ConfigError
+from dynamo.files.text_files import NotText, read_text
+from dynamo.settings import variables
+from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
+
+_Raw = dict[str, object]
+_T = TypeVar("_T", ClusterConfig, NodeConfig)
+
+_TABLES: Final = {"cluster": ClusterConfig, "node": NodeConfig}
+
+# The settings that differ for each node, and so are not allowed in a shared settings file.
+OWN: Final = (
+    "node_id",
+    "data_dir",
+    "http_port",
+    "redis_port",
+    "redis_advertise_host",
+    "redis_advertise_port",
+    "rpc_port",
+    "seeds",
+    "peer_addresses",
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settings:
+    """All settings of a node."""
+
+    cluster: ClusterConfig
+    node: NodeConfig
+
+
+def load(path: Path, environment: Mapping[str, str] | None = None) -> Settings:
+    """The settings of one node. Those in `environment` replace those of the file.
+
+    Raises:
+        ConfigError: the file cannot be read, or a setting is wrong.
+    """
+    tables, environment = _read(path), environment or {}
+    given = {variable: variables.VARIABLES[variable] for variable in variables.given(environment)}
+    for variable, setting in given.items():
+        tables[setting.table][setting.name] = variables.value_of(variable, environment[variable])
+    try:
+        settings = _node_settings(path, tables)
+    except ConfigError as error:
+        for variable, setting in given.items():
+            if re.search(rf"(\] |\[cluster\.){setting.name}\b", str(error)):
+                error.add_note(f"{setting.name} is from the variable {variable}, not the file.")
+        raise
+    variables.check_data_dir(environment, settings.node.data_dir)
+    return settings
+
+
+def _node_settings(path: Path, tables: Mapping[str, _Raw]) -> Settings:
+    cluster = _cluster(path, tables["cluster"])
+    node = _convert(path, "node", tables["node"], NodeConfig)
+    node = replace(node, data_dir=path.parent / node.data_dir)
+    for name in ("certs_dir", "http_cert", "http_key"):
+        if given := getattr(node, name):
+            if (path.parent / given).resolve().is_relative_to(node.data_dir.resolve()):
+                raise ConfigError(
+                    f"{path}: [node] {name} is in data_dir, so backups would have keys"
+                )
+            node = replace(node, **{name: str(path.parent / given)})  # type: ignore[arg-type]
+    return Settings(cluster=cluster, node=node)
+
+
+def load_shared(path: Path) -> Settings:
+    """Settings shared by several nodes. The caller must replace those in `OWN`.
+
+    Raises:
+        ConfigError: the file cannot be read, a setting is wrong, or one of `OWN` is given.
+    """
+    tables = _read(path)
+    for name in OWN:
+        if name in tables["node"]:
+            raise ConfigError(f"{path}: [node] {name} cannot be shared: each node has its own")
+    node = {"node_id": "n1", "data_dir": "data"} | tables["node"]
+    return Settings(
+        cluster=_cluster(path, tables["cluster"]),
+        node=_convert(path, "node", node, NodeConfig),
+    )
+
+
+def write(settings: Settings, path: Path, *, without: Container[str] = ()) -> None:
+    """Write settings to a file for `load`.
+
+    Default values are omitted, so that older releases can read the file.
+
+    Raises:
+        OSError: it cannot be written.
+    """
+    lines: list[str] = []
+    for title, table in (("cluster", settings.cluster), ("node", settings.node)):
+        lines.append(f"[{title}]")
+        for f in fields(table):
+            default = f.default if f.default_factory is MISSING else f.default_factory()
+            if f.name not in without and getattr(table, f.name) != default:
+                lines.append(f"{f.name} = {toml_value(getattr(table, f.name))}")
+        lines.append("")
+    replace_file(path, "\n".join(lines))
+
+
+def write_shared(settings: Settings, path: Path) -> None:
+    """Write settings to a file for `load_shared`. Raises as `write`."""
+    write(settings, path, without=OWN)
+
+
+def replace_file(path: Path, text: str) -> None:
+    """Replace a file atomically. An unchanged file is not written, because the disk may be full."""
+    content = text.encode()
+    with suppress(FileNotFoundError):
+        if path.read_bytes() == content:
+            return
+    new = path.with_name(f"{path.name}.new")
+    try:
+        with new.open("wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())  # or a power cut could leave an empty file under the name
+        new.replace(path)
+    except OSError:
+        new.unlink(missing_ok=True)
+        raise
+
+
+def parse_address(text: str) -> Address:
+    """Parse an address `host:port`, with an IPv6 host in brackets.
+
+    Raises:
+        ValueError: not an address.
+    """
+    host, colon, port = text.rpartition(":")
+    if host.startswith("[") and host.endswith("]"):
+        host = host[1:-1]
+    elif ":" in host:
+        colon = ""
+    # isdecimal alone would accept digits of other scripts.
+    if not (host and colon and port.isascii() and port.isdecimal() and 1 <= int(port) <= 65535):
+        raise ValueError(text)
+    return Address(host, int(port))
+
+
+def parse_seed(text: str) -> Seed:
+    """Parse a seed `id@host:port`.
+
+    Raises:
+        ValueError: not a seed.
+    """
+    node_id, _, address = text.partition("@")
+    return Seed(_parse_node_id(node_id), parse_address(address))
+
+
+def read_toml(path: Path) -> tuple[str, dict[str, object]]:
+    """The text of a file as an editor saved it, and its content. Raises `ConfigError`."""
+    try:
+        with path.open("rb") as file:
+            text = read_text(file)
+    except OSError as error:
+        raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
+    except NotText as error:
+        raise ConfigError(f"{path}: {error}") from error
+    try:
+        return text, tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError(f"{path}: is not TOML: {error}{_odd_character(text, error)}") from error
+    except RecursionError as error:
+        raise ConfigError(f"{path}: is nested too deeply") from error
+
+
+def _read(path: Path) -> dict[str, _Raw]:
+    """Both tables of a file, empty if missing. Checks the names of settings, not their values."""
+    _, raw = read_toml(path)
+    tables: dict[str, _Raw] = {title: {} for title in _TABLES}
+    for title, table in raw.items():
+        if title not in tables:
+            what = "table" if isinstance(table, dict) else "setting"
+            raise ConfigError(f'{path}: the {what} "{title}" is unknown; {_nearest(title)}')
+        if not isinstance(table, dict):
+            raise ConfigError(f"{path}: {title} is {_shown(table)}, but must be a table [{title}]")
+        for name in table:
+            if name not in _names(_TABLES[title]):
+                raise ConfigError(
+                    f'{path}: the setting "{name}" in [{title}] is unknown; {_nearest(name)}'
+                )
+        tables[title] = table
+    return tables
+
+
+def _odd_character(text: str, error: tomllib.TOMLDecodeError) -> str:
+    """Name the character at the error if it is not ASCII, because users may not recognize it."""
+    if found := re.search(r"at line (\d+), column (\d+)", str(error)):
+        line, column = map(int, found.groups())
+        at = text.replace("\r\n", "\n").split("\n")[line - 1][column - 1 : column]
+        if at and not at.isascii():
+            return f": there is a {unicodedata.name(at, repr(at))}"
+    return ""
+
+
+def _cluster(path: Path, table: _Raw) -> ClusterConfig:
+    config = _convert(path, "cluster", table, ClusterConfig)
+    _check_properties(path, "bucket_defaults", DEFAULTS, config.bucket_defaults)
+    _check_properties(path, "type_defaults", TYPE_DEFAULTS, config.type_defaults)
+    for name, properties in config.types.items():
+        _check_properties(path, f"bucket_types.{name}", TYPE_DEFAULTS, properties)
+    return config
+
+
+def _check_properties(
+    path: Path, title: str, defaults: Mapping[str, object], given: Mapping[str, object]
+) -> None:
+    """Check bucket properties. Unlike over HTTP, unknown ones are errors here."""
+    where = f"{path}: [cluster.{title}]"
+    for name in given:
+        if name not in known_names():
+            raise ConfigError(
+                f"{where} the property {_shown(name)} is unknown;"
+                f" the nearest known is {nearest_name(name)}"
+            )
+    good, reasons = coerce_properties(given)
+    for name in reasons | own_errors(good):
+        raise ConfigError(
+            f"{where} {name} is {_shown(given[name])}, but must be {allowed_values(name)}"
+        )
+    bucket_type = title.partition(".")[2].encode()
+    for name, reason in misplaced_errors(Bucket(bucket_type, b""), good).items():
+        raise ConfigError(f"{where} {name} {reason}")
+    is_typed = defaults is TYPE_DEFAULTS
+    made = complete_type(good) if is_typed else {**defaults, **good}
+    for name, reason in contradictions(made, typed=is_typed).items():
+        if made.get("consistent"):
+            raise ConfigError(f"{where} {name} is {_shown(made[name])}: {reason}")
+        right = {
+            "dvv_enabled": "false where last_write_wins is true",
+            "allow_mult": "true where there is a datatype",
+            "datatype": "left out where write_once is true" if made["write_once"] else None,
+        }.get(name)
+        raise ConfigError(
+            f"{where} {name} is {_shown(made[name])}, but must be {right or allowed_values(name)}"
+        )
+
+
+def _nearest(name: str) -> str:
+    """The known setting or table most similar to a mistyped one, as a phrase for the error."""
+    if name in known_names() and name not in _names(ClusterConfig):
+        return "a bucket property belongs in [cluster.bucket_defaults] or in a bucket type"
+    known = {title: f"the nearest known is the table [{title}]" for title in _TABLES}
+    for title, cls in _TABLES.items():
+        known |= {n: f"the nearest known is {n} in [{title}]" for n in _names(cls)}
+        if name in _names(cls):
+            return f"it is in the wrong table: write {name} in [{title}]"
+    (nearest,) = difflib.get_close_matches(name, known, n=1, cutoff=0.0)
+    return known[nearest]
+
+
+def _names(cls: type[_T]) -> list[str]:
+    return [f.name for f in fields(cls)]
+
+
+def _convert(path: Path, title: str, table: _Raw, cls: type[_T]) -> _T:
+    for f in fields(cls):
+        if f.default is MISSING and f.default_factory is MISSING and f.name not in table:
+            raise ConfigError(f"{path}: [{title}] {f.name} is missing: {_wanted(cls, f.name)}")
+    try:
+        return msgspec.convert(_parsed(table), cls, dec_hook=_path_from_text)
+    except ConfigError as error:
+        raise ConfigError(f"{path}: {error}") from error
+    except msgspec.ValidationError as error:
+        # Take the setting's name from the end of msgspec's message, "at `$.setting...`". The rest
+        # of that message is about Python types.
+        (name,) = re.findall(r"\$\.(\w+)", str(error))
+        raise ConfigError(
+            f"{path}: [{title}] {name} is {_shown(table[name])}, but must be {_wanted(cls, name)}"
+        ) from error
+
+
+def _wanted(cls: type[_T], name: str) -> str:
+    hint = get_type_hints(cls, include_extras=True)[name]
+    (meta,) = (m for m in hint.__metadata__ if isinstance(m, msgspec.Meta))
+    assert meta.description is not None, name
+    return meta.description
+
+
+def _parsed(table: _Raw) -> _Raw:
+    """The table with parsed seeds and addresses."""
+    parsed = dict(table)
+    seeds = table.get("seeds")
+    if isinstance(seeds, list):
+        parsed["seeds"] = [_item("seeds", seed, parse_seed) for seed in seeds]
+    addresses = table.get("peer_addresses")
+    if isinstance(addresses, dict):
+        parsed["peer_addresses"] = {
+            _item("peer_addresses", peer, _parse_node_id): _item(
+                "peer_addresses", address, parse_address
+            )
+            for peer, address in addresses.items()
+        }
+    return parsed
+
+
+def _parse_node_id(text: str) -> NodeId:
+    if not is_node_id(text):
+        raise ValueError(text)
+    return NodeId(text)
+
+
+def _item(name: str, item: object, parse: Callable[[str], object]) -> object:
+    try:
+        if isinstance(item, str):
+            return parse(item)
+    except ValueError:
+        pass
+    raise ConfigError(
+        f"[node] {name} holds {_shown(item)}, but must be {_wanted(NodeConfig, name)}"
+    )
+
+
+def _path_from_text(cls: type, value: object) -> object:
+    is_path = cls is Path and isinstance(value, str) and value and "\0" not in value
+    return Path(str(value)) if is_path else value
+
+
+def _shown(value: object) -> str:
+    text = toml_value(value)
+    return text if len(text) <= 80 else f"{text[:77]}..."
+
+
+def toml_value(value: object) -> str:
+    """A value in TOML, on one line."""
+    match value:
+        case bool():
+            return "true" if value else "false"
+        case str():
+            # JSON strings are TOML strings, except that TOML requires DEL to be escaped.
+            return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+        case Seed():
+            return toml_value(f"{value.node_id}@{value.address}")
+        case Address() | Path():
+            return toml_value(str(value))
+        case list() | tuple():
+            return f"[{', '.join(map(toml_value, value))}]"
+        case Mapping():
+            return (
+                f"{{{', '.join(f'{toml_value(k)} = {toml_value(v)}' for k, v in value.items())}}}"
+            )
+        case _:  # numbers, dates and times
+            return str(value)

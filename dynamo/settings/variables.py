@@ -1,0 +1,137 @@
+"""Settings from environment variables, so that one file or image serves all nodes.
+
+`http_port` of `[node]` is `DYNAMO_HTTP_PORT`, and `name` of `[cluster]` is `DYNAMO_CLUSTER_NAME`.
+`toml_files.py` checks their values like those of the file.
+"""
+
+import difflib
+import re
+import tomllib
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import fields
+from pathlib import Path
+from typing import Final, NamedTuple, get_origin, get_type_hints
+
+from dynamo.errors import ConfigError
+from dynamo.settings.schema import ClusterConfig, NodeConfig
+
+_PREFIX: Final = "DYNAMO_"
+_CLIENT_VARIABLES: Final = frozenset(
+    _PREFIX + name for name in ("NODES", "USER", "PASSWORD", "LOGIN_FILE", "CA_FILE")
+)
+
+_QUOTES: Final = "\"'`\u2018-\u201f\u00ab\u00bb"
+_LEFTOVERS: Final = {
+    "quotes around it": re.compile(rf"\A[{_QUOTES}]|[{_QUOTES}]\Z"),
+    "a blank or a line end around it": re.compile(r"\A\s|\s\Z"),
+    "an invisible character": re.compile(r"[\x00-\x1f\x7f\u200b-\u200f\ufeff]"),
+    "a comment behind it": re.compile(r"\s#"),
+    "a ~ or $ that was not expanded": re.compile(r"\A~|\$[({A-Za-z_]"),
+}
+"""Patterns for shell syntax that `docker run --env-file` or a template leaves in a value."""
+
+
+class Setting(NamedTuple):
+    """A setting, and the title of its table."""
+
+    table: str
+    name: str
+
+
+VARIABLES: Final = {
+    **{
+        f"{_PREFIX}CLUSTER_{f.name.upper()}": Setting("cluster", f.name)
+        for f in fields(ClusterConfig)
+    },
+    **{f"{_PREFIX}{f.name.upper()}": Setting("node", f.name) for f in fields(NodeConfig)},
+}
+
+
+def given(environment: Mapping[str, str]) -> list[str]:
+    """The names of the setting variables that are set.
+
+    Empty variables are ignored, since templates leave many empty.
+    """
+    return [
+        variable
+        for variable in VARIABLES
+        if (text := environment.get(variable)) and not _is_service_link(variable, text)
+    ]
+
+
+def _is_service_link(variable: str, text: str) -> bool:
+    """Whether Kubernetes set this variable for a service, and not the user.
+
+    A service `dynamo-redis` gives the pods of its namespace `DYNAMO_REDIS_PORT=tcp://...`.
+    """
+    return variable.endswith("_PORT") and text.startswith(("tcp://", "udp://", "sctp://"))
+
+
+def without_settings(environment: Mapping[str, str]) -> dict[str, str]:
+    """The environment without setting variables, so that a child uses only its settings file."""
+    return {name: text for name, text in environment.items() if name not in VARIABLES}
+
+
+def value_of(variable: str, text: str) -> object:
+    """Parse a variable into its setting's type; return the text unchanged if that fails.
+
+    Raises:
+        ConfigError: it has bytes that are no text.
+    """
+    if text.encode(errors="replace").decode() != text:
+        raise ConfigError(f"the variable {variable} is not UTF-8 text")
+    setting = VARIABLES[variable]
+    hint = get_type_hints(ClusterConfig if setting.table == "cluster" else NodeConfig)[setting.name]
+    kind = get_origin(hint) or hint
+    if kind is tuple and not text.startswith("["):
+        return text.replace(",", " ").split()
+    if kind not in (bool, int, float, tuple, dict, Mapping):
+        return text
+    try:
+        [value] = tomllib.loads(f"value = {text}").values()
+    except (ValueError, RecursionError):
+        return text
+    return value
+
+
+def check_data_dir(environment: Mapping[str, str], directory: Path) -> None:
+    """Refuse a new, empty data directory if DYNAMO_DATA_DIR has stray quotes or the like.
+
+    Raises:
+        ConfigError: the variable was probably meant to name another, and this one is not in use.
+    """
+    variable = f"{_PREFIX}DATA_DIR"
+    if warning := _warning_about(variable, environment.get(variable, "")):
+        with suppress(OSError):
+            if any(directory.iterdir()):
+                return
+        raise ConfigError(f"{warning}; the node would start on an empty directory, so remove that")
+
+
+def _warning_about(variable: str, text: str) -> str:
+    """What is odd about the text of a variable, or about an item of its list; or ""."""
+    value = value_of(variable, text)
+    items = (value or [text]) if isinstance(value, list) else [value]
+    for leftover, pattern in _LEFTOVERS.items():
+        if any(isinstance(item, str) and pattern.search(item) for item in items):
+            return f"the variable {variable} is {text!r:.200}, with {leftover}"
+    return ""
+
+
+def warnings(environment: Mapping[str, str]) -> Iterator[str]:
+    """Warnings about `DYNAMO_` variables that are unknown, ignored, or look mistyped.
+
+    They are no errors, because other programs set such names too, and a cluster may be running with
+    a zone that has quotes in its name.
+    """
+    for name in VARIABLES:
+        text = environment.get(name, "")
+        if _is_service_link(name, text):
+            yield f"the variable {name} is ignored: it is the address of a Kubernetes service"
+        elif warning := _warning_about(name, text):
+            yield f"{warning}; it is used as it is"
+    for name in sorted(environment.keys() - VARIABLES.keys() - _CLIENT_VARIABLES):
+        if name.startswith(_PREFIX):
+            [nearest] = difflib.get_close_matches(name, VARIABLES, n=1, cutoff=0.0)
+            yield f"the variable {name} is unknown and ignored; the nearest known is {nearest}"

@@ -1,0 +1,57 @@
+"""Renews the actor before it writes a key that may have been dropped with its dots.
+
+Such a write would supersede values that still exist on other nodes (`core/versioning/actors.py`).
+Objects are dropped unread, so it is unknown which of them had this actor's dots. Renewing the actor
+for each dropped page would add an entry to the clock of every busy key each time. So this remembers
+the buckets and partitions in which objects were dropped, and renews the actor only before a write
+to one of them, which happens if the partition has moved back.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.core.ids import TAG_START, generation_prefix
+from dynamo.storage.records import PARTITION_BYTES
+
+BUCKETS_MAX: Final = 2**16
+"""The most (partition, bucket) pairs to remember, about 7 MB with short names.
+
+Beyond that, the actor is renewed.
+"""
+
+
+class DroppedBuckets:
+    """The buckets with dropped objects since the actor was last renewed. Keys are encoded."""
+
+    def __init__(self, renew: Callable[[], None]) -> None:
+        self._renew = renew
+        self._by_partition: dict[bytes, set[bytes]] = {}
+        self._count = 0
+        self._last: tuple[bytes, ...] = ()  # the storage key prefix of the last bucket added
+
+    def add(self, storage_key: bytes, key: bytes) -> None:
+        """Remember the partition and bucket of an object that is being dropped."""
+        # The prefix of generation 0 also matches later generations, so check for their tag.
+        if storage_key.startswith(self._last) and not storage_key.startswith(
+            TAG_START, len(self._last[0])
+        ):
+            return
+        partition, bucket = storage_key[:PARTITION_BYTES], generation_prefix(key)
+        self._last = (partition + bucket,)
+        if bucket not in (buckets := self._by_partition.setdefault(partition, set())):
+            buckets.add(bucket)
+            self._count += 1
+            if self._count > BUCKETS_MAX:
+                self._renew_actor()
+
+    def before_write(self, storage_key: bytes, key: bytes) -> None:
+        """Renew the actor before a write, if objects of this bucket and partition were dropped."""
+        buckets = self._by_partition.get(storage_key[:PARTITION_BYTES])
+        if buckets and generation_prefix(key) in buckets:
+            self._renew_actor()
+
+    def _renew_actor(self) -> None:
+        self._renew()
+        self._by_partition.clear()
+        self._last = ()
+        self._count = 0

@@ -1,0 +1,211 @@
+"""The table of the secondary indexes, which is updated together with the objects.
+
+    "t" | hash of bucket and field | row     nothing; if the storage key is cut, that of the object
+    "k" | storage key of the object          the storage keys of its terms
+
+Terms have no partition in front, so a query is one seek. The second kind of entry lets an object be
+removed without being read. Entries are not replicated: each node makes them from the states that it
+stores, for all siblings. A change stores all of them again, as the commit before it may fail.
+
+An entry only names a candidate, and the object decides (`candidates.py`). So a surplus entry does
+no harm, and the query that meets it removes it.
+"""
+
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+
+from dynamo.core.encoding.codec import index_entries
+from dynamo.core.ids import generation_prefix
+from dynamo.core.queries.rows import row_start
+from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
+from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
+from dynamo.storage.records import storage_key_of
+from dynamo.storage.tables import Table
+
+_TABLE: Final = Table.TERMS
+
+_COMPLETE_MARK: Final = b"terms"
+"""The key of the `META` row which records that all objects have been indexed."""
+
+_LOST_MAX: Final = 10_000
+"""The surplus entries of further corrupt objects wait for a query, or for the daily scan."""
+
+_encode_storage_keys = msgspec.msgpack.Encoder().encode
+_decode_storage_keys = msgspec.msgpack.Decoder(list[bytes]).decode
+
+
+class TermIndex:
+    """The index entries of one node, a `Companion` of its objects. Keys and states are encoded.
+
+    Attributes:
+        is_kept: whether writes update the index entries. Releases below feature level 3 would not
+            maintain them.
+        is_complete: whether older objects have their entries too
+            (`node/extensions/coverage/index_builder.py`).
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        """Raises `StorageError` if the disk cannot be read."""
+        self._engine = engine
+        self.is_kept = self.is_complete = engine.get(Table.META, _COMPLETE_MARK) is not None
+        self._is_used = bool(engine.keys(_TABLE, b"", None, 1))
+        self._lost: set[bytes] = set()  # the storage keys of objects that were found corrupt
+
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
+        """Append the secondary index updates for these object changes to their batch."""
+        if self.is_kept:
+            if self._is_used and self._engine.steps.may_restart:
+                self._require_lists(one.storage_key for one in filter(self._is_unread, changes))
+            for change in changes:
+                if change.is_plain and change.storage_key not in self._lost:
+                    continue
+                after = index_entries(change.after)
+                if after or self._is_used:
+                    self._follow(change, after, batch)
+        return None
+
+    def _is_unread(self, change: ObjectChange) -> bool:
+        """Whether only the list of an object tells its former entries."""
+        return change.before is UNREAD or (not change.before and change.storage_key in self._lost)
+
+    def _follow(
+        self, change: ObjectChange, after: Sequence[tuple[bytes, bytes]], batch: list[Operation]
+    ) -> None:
+        former: Sequence[bytes] = ()
+        if self._is_unread(change):
+            former = self._listed(change.storage_key)
+        elif (before := index_entries(change.before)) and before != after:
+            former = _storage_keys(change.key, before)
+        if after or former:
+            self._replace(change.storage_key, former, _storage_keys(change.key, after), batch)
+
+    def _replace(
+        self,
+        object_storage_key: bytes,
+        former: Sequence[bytes],
+        storage_keys: list[bytes],
+        batch: list[Operation],
+    ) -> None:
+        if former:
+            kept = set(storage_keys)
+            batch += [
+                DeleteRow(_TABLE, storage_key) for storage_key in former if storage_key not in kept
+            ]
+        if not storage_keys:
+            batch.append(DeleteRow(_TABLE, _list_storage_key(object_storage_key)))
+            return
+        self._is_used = True
+        batch += [
+            PutRow(_TABLE, storage_key, _value(storage_key, object_storage_key))
+            for storage_key in storage_keys
+        ]
+        batch.append(
+            PutRow(
+                _TABLE, _list_storage_key(object_storage_key), _encode_storage_keys(storage_keys)
+            )
+        )
+
+    def _require_lists(self, object_storage_keys: Iterable[bytes]) -> None:
+        self._engine.steps.require(_TABLE, [*map(_list_storage_key, object_storage_keys)])
+
+    def _listed(self, object_storage_key: bytes) -> list[bytes]:
+        """The storage keys of an object's durable entries; none if their list is damaged."""
+        listed = self._engine.get(_TABLE, _list_storage_key(object_storage_key))
+        try:
+            storage_keys = _decode_storage_keys(listed) if listed else []
+        except msgspec.DecodeError:
+            return []
+        return [
+            storage_key for storage_key in storage_keys if 0 < len(storage_key) <= KEY_BYTES_MAX
+        ]
+
+    def remembers(self, key: bytes) -> bool:
+        """Always false: there may be an entry without an object."""
+        return False
+
+    def mark_suspect(self, storage_key: bytes) -> None:
+        """A corrupt object stays indexed until it is replaced, so that queries ask for it."""
+        if self._is_used and len(self._lost) < _LOST_MAX:
+            self._lost.add(storage_key)
+
+    def is_right(self, object_storage_key: bytes, key: bytes, state: bytes) -> bool:
+        """Whether the object at a storage key has the durable entries of this state.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        storage_keys = _storage_keys(key, index_entries(state))
+        if not (storage_keys or self._is_used):
+            return True
+        self._engine.steps.require(_TABLE, [_list_storage_key(object_storage_key), *storage_keys])
+        return self._listed(object_storage_key) == storage_keys and all(
+            self._engine.get(_TABLE, storage_key) == _value(storage_key, object_storage_key)
+            for storage_key in storage_keys
+        )
+
+    def repair(self, objects: Sequence[tuple[bytes, bytes, bytes]], on_done: OnCommit) -> None:
+        """Store the entries of objects, each given as storage key, key and newest state.
+
+        Raises:
+            Overloaded: too much waits for the disk.
+            StorageError: the disk cannot be read.
+        """
+        self._require_lists(object_storage_key for object_storage_key, _, _ in objects)
+        batch: list[Operation] = []
+        for object_storage_key, key, state in objects:
+            self._replace(
+                object_storage_key,
+                self._listed(object_storage_key),
+                _storage_keys(key, index_entries(state)),
+                batch,
+            )
+        self._engine.commit(batch, on_done)
+
+    def strike(self, storage_keys: Iterable[bytes]) -> None:
+        """Remove surplus entries. No change of their objects may be on its way.
+
+        Raises:
+            Overloaded: too much waits for the disk.
+        """
+        self._engine.commit(
+            [DeleteRow(_TABLE, storage_key) for storage_key in storage_keys], lambda _error: None
+        )
+
+    def mark_complete(self, on_done: OnCommit) -> None:
+        """Note on the disk that every object has its entries.
+
+        Raises:
+            Overloaded: too much waits for the disk.
+        """
+        self._engine.commit([PutRow(Table.META, _COMPLETE_MARK, b"1")], on_done)
+
+
+@lru_cache(maxsize=256)
+def field_prefix(bucket: bytes, field: bytes) -> bytes:
+    """What the storage keys of an index begin with. No client can make two indexes share it."""
+    return b"t" + blake2b(bucket + field, digest_size=16).digest()
+
+
+def _storage_keys(key: bytes, entries: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
+    """The storage keys of index entries. Malformed entries, as from an old dump, are skipped."""
+    if not entries:
+        return []
+    bucket = generation_prefix(key)
+    name = key[len(bucket) :]
+    return [
+        storage_key_of(field_prefix(bucket, field), start + name)
+        for field, term in entries
+        if (start := row_start(field, term))
+    ]
+
+
+def _value(storage_key: bytes, object_storage_key: bytes) -> bytes:
+    return object_storage_key if len(storage_key) == KEY_BYTES_MAX else b""
+
+
+def _list_storage_key(object_storage_key: bytes) -> bytes:
+    return storage_key_of(b"k", object_storage_key)

@@ -1,0 +1,82 @@
+"""What two nodes are to each other."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.cluster.peer_admission import (
+    MembershipStatement,
+    Relation,
+    encode_names,
+    has_caught_up,
+    is_replaced,
+    must_yield,
+    relation_of,
+)
+
+
+def standing(removed="", reached="", **fields):
+    return MembershipStatement(
+        removed=encode_names(removed), reached=encode_names(reached), **{"born_ms": 1, **fields}
+    )
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "relation"),
+    [
+        (standing(), standing(), Relation.PEERS),
+        (standing(level=2), standing(born_ms=None), Relation.PEERS),
+        (standing(), standing(born_ms=None, level=2), Relation.STRANGERS),
+        (standing(), standing(born_ms=2, you_are_removed=True), Relation.STRANGERS),
+        (
+            standing(disk=b"a", your_disk=b"b"),
+            standing(disk=b"x", your_disk=b"y"),
+            Relation.STRANGERS,
+        ),
+        (standing(disk=b"a", your_disk=b"b"), standing(disk=b"x", your_disk=b"a"), Relation.PEERS),
+        (standing("x", "a"), standing("y", "b"), Relation.PEERS),
+        (standing("x", "ay"), standing("xy", "b"), Relation.PEERS),
+        (standing("x", "ay"), standing("y", "b"), Relation.RIVALS),
+        (
+            standing("b", "a", you_are_removed=True),
+            standing("a", "b", you_are_removed=True),
+            Relation.RIVALS,
+        ),
+    ],
+)
+def test_both_ends_reach_the_same_verdict(one, other, relation):
+    assert relation_of(one, other) is relation_of(other, one) is relation
+
+
+def test_a_removal_on_one_side_only_counts():
+    removed, remover = standing("x", "a"), standing("ax", "b", you_are_removed=True)
+    assert relation_of(removed, remover) is Relation.REMOVED
+    assert relation_of(remover, removed) is Relation.REMOVER
+
+
+def test_a_removed_node_is_not_believed_that_its_remover_is_removed_too():
+    mine = standing("b", "a", you_are_removed=True)
+    assert relation_of(mine, standing("ab", "b", you_are_removed=True)) is Relation.REMOVER
+
+
+@pytest.mark.parametrize(
+    ("disk", "listed", "epoch", "is_past"),
+    [(b"a", b"b", 6, True), (b"a", b"b", 4, False), (b"a", b"a", 6, False), (b"", b"b", 6, False)],
+)
+def test_only_a_later_placement_replaces_a_disk_that_was_listed(disk, listed, epoch, is_past):
+    theirs = standing(your_disk=listed, epoch=epoch)
+    assert is_replaced(standing(disk=disk, epoch=5), theirs) == is_past
+
+
+@given(st.integers(1, 4), st.integers(1, 4))
+def test_one_of_two_rivals_yields_and_never_the_larger(size, other_size):
+    one = standing(side_size=size, side_lowest="n1")
+    other = standing(side_size=other_size, side_lowest="n2")
+    assert must_yield(one, other) == (size < other_size) != must_yield(other, one)
+
+
+def test_a_node_has_caught_up_when_it_knows_the_placement_and_all_removals():
+    theirs = standing("xy", epoch=3)
+    assert has_caught_up(standing("xyz", epoch=3), theirs)
+    assert not has_caught_up(standing("x", epoch=4), theirs)
+    assert not has_caught_up(standing("xy", epoch=2), theirs)

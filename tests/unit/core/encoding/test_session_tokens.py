@@ -1,0 +1,80 @@
+"""Session tokens: what they keep, how large they get, and what is no token."""
+
+import contextlib
+import random
+
+import pytest
+
+from dynamo.core.encoding.session_tokens import KEYS_MAX, SessionEntry, SessionState
+from dynamo.core.ids import Actor
+from dynamo.core.versioning.siblings import EMPTY, ShortContext
+from dynamo.errors import BadRequest
+
+ACTORS = [Actor(b"actor%03d" % number) for number in range(100)]
+A, B = ACTORS[:2]
+
+
+def written_by(*actors, replacing=False):
+    state = EMPTY
+    for actor in actors:
+        state = state.write(actor, b"v", state.version_vector() if replacing else {}, 0)
+    return state.clock()
+
+
+def session_of(clock, primaries, keys=(b"k",)):
+    session = SessionState()
+    for key in keys:
+        session.record_write(key, clock, primaries)
+    return SessionState.of(session.token())
+
+
+@pytest.mark.parametrize("actors", [1, 4, 99])
+def test_a_token_keeps_the_last_16_keys_within_2000_characters(actors):
+    keys = [b"%d" % number for number in range(40)]
+    session = session_of(written_by(*ACTORS[:actors], replacing=True), 2, keys)
+    assert [key for key in keys if session.entry(key)] == keys[-KEYS_MAX:]
+    assert len(session.token()) <= 2000
+    assert isinstance(session.entry(keys[-1]).context, ShortContext) is (actors == 99)
+
+
+def test_a_key_with_many_siblings_pushes_older_keys_out():
+    session = session_of(written_by(*ACTORS), 2, [b"old", b"new"])
+    assert (session.entry(b"old"), len(session.entry(b"new").context)) == (None, 100)
+
+
+def test_a_write_that_has_not_seen_the_session_entry_is_added_to_it():
+    session = session_of(written_by(A), 1)
+    session.record_write(b"k", written_by(B), 2)
+    assert session.entry(b"k") == SessionEntry({A: 1, B: 1}, 1)
+
+
+def test_a_read_of_the_same_state_keeps_the_higher_count_and_one_of_nothing_drops_the_key():
+    session = session_of(written_by(A), 2)
+    session.read(b"k", written_by(A), 0)
+    assert session.entry(b"k") == SessionEntry({A: 1}, 2)
+    session.read(b"k", written_by(), 2)
+    assert session.entry(b"k") is None
+
+
+def test_tokens_of_parallel_requests_are_merged():
+    tokens = [session_of(written_by(actor), 2).token() for actor in (A, B)]
+    assert SessionState.of(f"{tokens[0]}, new,{tokens[1]}").entry(b"k") == SessionEntry(
+        {A: 1, B: 1}, 2
+    )
+
+
+def test_what_is_no_token_is_a_bad_request():
+    token, rng = session_of(written_by(A, B), 2, [b"k", b"l"]).token(), random.Random(1)
+    for wrong in ["ä", "new,", token + "AAAA", *(token[:end] for end in range(len(token)))]:
+        with pytest.raises(BadRequest):
+            SessionState.of(wrong)
+    for at in range(len(token)):
+        with contextlib.suppress(BadRequest):
+            SessionState.of(token[:at] + chr(rng.randrange(256)) + token[at + 1 :]).token()
+
+
+def test_tokens_cannot_be_merged_into_one_of_any_size():
+    actors = [Actor(number.to_bytes(8)) for number in range(1100)]
+    tokens = [session_of(written_by(*actors[at::11]), 2).token() for at in range(11)]
+    with pytest.raises(BadRequest, match="1024"):
+        SessionState.of(",".join(tokens))

@@ -1,0 +1,55 @@
+"""TTLs: which are allowed, and the instants that they give."""
+
+import math
+
+import pytest
+
+from dynamo.core.buckets.property_registry import PropertyRegistry
+from dynamo.core.buckets.property_rules import creation_errors
+from dynamo.core.cluster.cluster_time import ClockOffset, agreement
+from dynamo.core.expiry.ttl import TTL_S_MAX, Lifetime
+from dynamo.core.ids import Bucket
+
+BAD = [
+    *({"ttl_s": one} for one in (-1, TTL_S_MAX + 1, 1e-9, "60", True, None, [1], float("nan"))),
+    *({"ttl_jitter": one} for one in (-0.1, 1, "0.1")),
+]
+
+
+def test_jitter_spreads_a_ttl_in_both_directions():
+    instants = [Lifetime(60, 0.1).expires_at_ms(1000, fraction) for fraction in (0, 0.5, 1)]
+    assert instants == [55_000, 61_000, 67_000]
+
+
+def test_a_ttl_of_0_never_expires_and_any_other_lasts_a_millisecond():
+    assert Lifetime(0, 0.5).expires_at_ms(1000, 0.3) is None
+    assert Lifetime(0.001, 0.99).expires_at_ms(1000, 0) == 1001
+
+
+@pytest.mark.parametrize("given", BAD)
+def test_an_invalid_property_is_refused_when_it_is_set(given):
+    assert creation_errors(given).keys() == given.keys()
+    assert PropertyRegistry({}, {}).refused(Bucket(b"default", b"b"), given).keys() == given.keys()
+
+
+def test_an_invalid_stored_property_is_ignored_and_can_be_written_back():
+    registry = PropertyRegistry({"old": {"ttl_s": "soon"}}, {})
+    stored = registry.of((b"old", b"b"))
+    assert stored.lifetime == Lifetime(0, 0)
+    whole = {name: one for name, one in stored.everything.items() if name != "claimant"}
+    assert not registry.refused(Bucket(b"old", b"b"), {**whole, "r": 1})
+
+
+@pytest.mark.parametrize(
+    ("votes_ms", "machines", "agreed"),
+    [
+        ([0], 3, ((-1, 1), 0, -math.inf)),
+        ([0, 900], 3, ((-1, 901), 898, -1)),
+        ([0, 5, 900], 3, ((4, 6), 0, 4)),
+        ([0, 5, 900], 5, ((4, 6), 0, -1)),
+        ([-900, 0, 0, 900], 4, ((-1, 1), 0, -1)),
+        ([0, 0, 900, 900], 4, ((-1, 901), 898, -1)),
+    ],
+)
+def test_only_a_majority_of_the_votes_limits_the_own_clock(votes_ms, machines, agreed):
+    assert agreement([ClockOffset(one - 1, one + 1) for one in votes_ms], machines) == agreed

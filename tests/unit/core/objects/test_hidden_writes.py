@@ -1,0 +1,99 @@
+"""Which writes a bucket without siblings has hidden, and which its clients meant to replace."""
+
+from dataclasses import replace
+from itertools import permutations
+
+import pytest
+
+from dynamo.core.encoding.codec import encode_value
+from dynamo.core.objects.conflicts import state_after_write
+from dynamo.core.objects.hidden_writes import hidden_by_merge, hidden_by_write
+from dynamo.core.objects.touches import state_after_touch, touch_until
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
+
+A, B, C = b"actor--a", b"actor--b", b"actor--c"
+NOW_MS = 1000
+TOMBSTONE = Value(body=b"", content_type="", deleted=True)
+VALUE = Value(body=b"v")
+
+
+def encoded(value, at_ms=9):
+    return encode_value(replace(value, modified_at_ms=at_ms), policy=Conflicts.LATEST)
+
+
+def written(state, actor, at_ms, value=VALUE):
+    return state_after_write(state, actor, 0, encoded(value, at_ms), {}, Conflicts.LATEST)
+
+
+def by_write(state, context, value=VALUE):
+    hidden = hidden_by_write(state, encoded(value), context, lambda: NOW_MS)
+    return [one.modified_at_ms for one in hidden]
+
+
+def by_merge(held, incoming):
+    return [one.modified_at_ms for one in hidden_by_merge(held, held.merge(incoming), NOW_MS)]
+
+
+FIRST = written(EMPTY, A, 1)
+SECOND = written(FIRST, A, 2)
+BESIDE_SECOND = written(FIRST, B, 3)
+
+
+def test_a_write_hides_the_value_that_its_context_does_not_cover():
+    assert by_write(SECOND, FIRST.context()) == [2]
+    assert by_write(SECOND, FIRST.context(), TOMBSTONE) == [2]
+    assert by_write(SECOND, SECOND.context()) == []
+    assert by_write(FIRST, SECOND.context()) == []
+
+
+def test_a_write_without_a_context_hides_nothing():
+    assert by_write(SECOND, {}) == []
+
+
+def test_a_write_does_not_count_what_a_merge_has_hidden_before():
+    both = SECOND.merge(BESIDE_SECOND)
+    assert by_write(both, BESIDE_SECOND.context()) == []
+    assert by_write(both, FIRST.context()) == [3]
+
+
+def test_the_older_of_two_concurrent_versions_is_hidden_whichever_was_held():
+    assert by_merge(SECOND, BESIDE_SECOND) == by_merge(BESIDE_SECOND, SECOND) == [2]
+    assert by_merge(FIRST, SECOND.merge(BESIDE_SECOND)) == [2]
+
+
+def test_a_version_that_was_overwritten_is_not_hidden():
+    assert by_merge(FIRST, BESIDE_SECOND) == by_merge(BESIDE_SECOND, FIRST) == []
+
+
+@pytest.mark.parametrize("order", [*permutations(range(3))])
+def test_each_hidden_version_counts_once_in_any_order_and_with_repeats(order):
+    versions, held, counted = [SECOND, BESIDE_SECOND, written(FIRST, C, 4)], FIRST, []
+    for at in (*order, *order):
+        counted += by_merge(held, versions[at])
+        held = held.merge(versions[at])
+    assert sorted(counted) == [2, 3]
+
+
+def test_a_delete_is_hidden_by_a_value_but_not_by_another_delete():
+    deleted = written(FIRST, A, 2, TOMBSTONE)
+    assert by_merge(deleted, BESIDE_SECOND) == by_write(deleted, FIRST.context()) == [2]
+    assert by_merge(SECOND, written(FIRST, B, 3, TOMBSTONE)) == [2]
+    assert by_merge(deleted, written(FIRST, B, 3, TOMBSTONE)) == []
+    assert by_write(deleted, FIRST.context(), TOMBSTONE) == []
+
+
+@pytest.mark.parametrize(
+    "value", [Value(body=b"v", expires_at_ms=NOW_MS), Value(body=b"", datatype_state=b"state")]
+)
+def test_expired_values_and_data_types_do_not_count(value):
+    state = written(FIRST, A, 2, value)
+    assert by_merge(state, BESIDE_SECOND) == by_write(state, FIRST.context()) == []
+
+
+def test_a_touch_is_no_write():
+    touch = encoded(touch_until(5000))
+    touched = state_after_touch(FIRST, B, 0, touch, {}, Conflicts.LATEST, NOW_MS)
+    assert by_merge(FIRST, touched) == by_merge(touched, SECOND) == []
+    assert by_write(touched, FIRST.context()) == []

@@ -1,0 +1,98 @@
+"""Whether a key is deleted follows from its state, whatever its bucket's policy is now."""
+
+import msgpack
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.encoding.codec import decode_value, encode_siblings, encode_value, with_times
+from dynamo.core.objects.conflicts import Liveness, hidden_by_the_dead, liveness, visible_values
+from dynamo.core.objects.dead_keys import death_ms, is_collectable, tombstone_for
+from dynamo.core.objects.touches import state_after_touch, touch_until
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY, Siblings
+
+SIBLINGS, LATEST, LAST_WRITE_WINS = Conflicts
+DELETED, EXPIRES = {"deleted": True}, {"expires_at_ms": 50}
+
+
+def concurrent(*writes):
+    """A state of values, each given as its policy and further fields, the oldest first."""
+    state = EMPTY
+    for at, (policy, fields) in enumerate(writes):
+        value = encode_value(Value(body=b"%d" % at, modified_at_ms=at, **fields), policy=policy)
+        state = state.write(b"actor__%d" % (9 - at), value, {}, 0)
+    return state
+
+
+def shown(state, policy, now_ms=60):
+    return sorted(int(v.body) for _, v in visible_values(state, policy) if v.is_alive(now_ms))
+
+
+@pytest.mark.parametrize("now", Conflicts)
+@pytest.mark.parametrize("end", [DELETED, EXPIRES])
+@pytest.mark.parametrize("then", [LATEST, LAST_WRITE_WINS])
+@pytest.mark.parametrize("older", [LATEST, None])
+def test_a_beaten_value_ends_with_the_winner(older, then, end, now):
+    state = concurrent((older, {}), (then, end))
+    assert shown(state, now) == []
+    assert liveness(encode_siblings(state), now, 60) is Liveness.DEAD
+    assert death_ms(encode_siblings(state)) == end.get("expires_at_ms", 0)
+
+
+@pytest.mark.parametrize("now", Conflicts)
+@pytest.mark.parametrize("end", [DELETED, EXPIRES])
+@pytest.mark.parametrize(("older", "then"), [(SIBLINGS, LATEST), (LATEST, SIBLINGS)])
+def test_a_write_with_siblings_neither_beats_nor_is_beaten(older, then, end, now):
+    state = concurrent((older, {}), (then, end))
+    assert shown(state, now) == shown(state, now, now_ms=40)[:1] == [0]
+
+
+def test_without_a_recorded_policy_the_bucket_decides():
+    state = concurrent((None, {}), (None, DELETED))
+    assert (shown(state, LATEST), shown(state, SIBLINGS)) == ([], [0])
+    assert death_ms(encode_siblings(state)) is None
+    assert hidden_by_the_dead(state, SIBLINGS, 60) == {}
+    assert death_ms(encode_siblings(state.supersede(hidden_by_the_dead(state, LATEST, 60)))) == 0
+    assert hidden_by_the_dead(concurrent((None, {}), (None, EXPIRES)), LATEST, 40) == {}
+
+
+def test_siblings_show_a_conflict_of_live_values_and_a_write_after_the_delete():
+    assert shown(concurrent((LATEST, {}), (LATEST, EXPIRES)), SIBLINGS, now_ms=40) == [0, 1]
+    assert shown(concurrent((LATEST, {}), (LATEST, DELETED), (LATEST, {})), SIBLINGS) == [2]
+
+
+def test_a_value_that_arrives_late_is_beaten_by_a_touched_or_evicted_one():
+    both = concurrent((LATEST, {}), (LATEST, {}))
+    newer = Siblings({b"actor__8": both.entries[b"actor__8"]})
+    touch = encode_value(touch_until(50))
+    touched = state_after_touch(newer, b"actor__8", 1, touch, {}, LATEST, 0)
+    evicted = newer.write(b"actor__8", tombstone_for(newer), newer.version_vector(), 1)
+    assert shown(touched.merge(both), SIBLINGS) == shown(evicted.merge(both), SIBLINGS) == []
+
+
+ENDS = st.sampled_from([{}, DELETED, EXPIRES, {"expires_at_ms": 70}])
+
+
+@given(st.lists(st.tuples(st.sampled_from(Conflicts), ENDS), min_size=1, max_size=5))
+def test_all_policies_agree_on_whether_a_key_exists_and_keep_what_siblings_promise(writes):
+    state = concurrent(*writes)
+    for now_ms in (40, 60, 80):
+        is_gone = is_collectable(encode_siblings(state), now_ms)
+        assert {not shown(state, policy, now_ms) for policy in Conflicts} == {is_gone}
+        assert {*shown(state, SIBLINGS, now_ms)} >= {
+            at
+            for at, (policy, end) in enumerate(writes)
+            if policy is SIBLINGS and Value(body=b"", **end).is_alive(now_ms)
+        }
+
+
+@pytest.mark.parametrize("policy", [SIBLINGS, LATEST, None])
+@pytest.mark.parametrize("size", [0, 31, 32, 255, 256, 70_000])
+def test_the_policy_changes_no_field_that_an_earlier_release_decodes(policy, size):
+    value = Value(body=b"", content_type="t" * size, expires_at_ms=5)
+    encoded = encode_value(value, policy=policy)
+    assert msgpack.unpackb(encoded[4:]) == msgpack.unpackb(encode_value(value)[4:])
+    for one in (encoded, with_times(encoded, 1, None), encode_value(decode_value(encoded))):
+        assert decode_value(one).policy is (policy if size < 256 else None)

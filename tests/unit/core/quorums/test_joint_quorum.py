@@ -1,0 +1,110 @@
+"""Tallies of a partition that moves, against the rule in terms of sets."""
+
+from itertools import product
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.requirements import (
+    min_acks,
+    requirements_of,
+    scaled_quorum,
+    usual_min_acks,
+)
+from dynamo.core.quorums.tally import QuorumVerdict, ReadTally, Tally
+
+NODES = "abcdef"
+THREE = st.frozensets(st.sampled_from(NODES), min_size=3, max_size=3)
+
+
+def asking(make, quorum, old="abc", new="abd"):
+    return make(quorum, [(node, None) for node in {*old, *new}], (set(old), set(new)))
+
+
+def tell(outcome, nodes):
+    for node in nodes:
+        outcome(node)
+
+
+@given(THREE, THREE, st.integers(1, 3), st.permutations(NODES), st.sets(st.sampled_from(NODES)))
+def test_a_request_is_decided_as_soon_as_both_sets_allow(old, new, needed, order, failing):
+    write = asking(Tally, WriteQuorum(n=3, w=needed), old, new)
+    read = asking(ReadTally, ReadQuorum(n=3, r=needed), old, new)
+    good, bad = set(), set()
+    for node in (node for node in order if node in old | new):
+        (bad if node in failing else good).add(node)
+        tell(write.failed if node in failing else write.succeeded, node)
+        tell(read.failed if node in failing else read.succeeded, node)
+        assert write.verdict is read.verdict
+        assert (read.verdict is QuorumVerdict.MET) == (
+            min(len(old & good), len(new & good)) >= needed
+        )
+        assert (read.verdict is QuorumVerdict.LOST) == (
+            min(len(old - bad), len(new - bad)) < needed
+        )
+    assert write.good == good
+
+
+@given(THREE, THREE, st.integers(1, 3), st.integers(0, 3), st.permutations(NODES))
+def test_the_fewest_that_a_page_counts_meet_the_tally(old, new, w, pw, order):
+    quorum, slots = WriteQuorum(n=3, w=w, pw=pw), [(node, None) for node in old | new]
+    acks = min_acks(requirements_of(quorum, slots, (old, new), {}))
+    count, among = acks.count, acks.required_nodes
+    tally = asking(Tally, quorum, old, new)
+    tell(tally.succeeded, [node for node in order if node in among][:count])
+    assert tally.verdict is QuorumVerdict.MET or len(among) < count
+
+
+@pytest.mark.parametrize("machines", [{}, {"n1": "m1", "n2": "m1"}])
+def test_the_usual_count_of_a_batch_is_that_of_the_requirements(machines):
+    for count, of_primaries, confirms in product(range(4), repeat=3):
+        for quorum in (
+            WriteQuorum(n=3, w=count, pw=of_primaries, node_confirms=confirms),
+            ReadQuorum(n=3, r=count, pr=of_primaries, node_confirms=confirms),
+        ):
+            acks = min_acks(requirements_of(quorum, (), (), machines))
+            assert usual_min_acks(quorum, bool(machines)) == (acks and acks.count)
+
+
+def test_quorums_that_meet_do_so_in_a_set_of_any_size():
+    for n, size, r, w in product(range(1, 8), repeat=4):
+        if max(r, w) <= n < r + w:
+            assert scaled_quorum(r, size, n) + scaled_quorum(w, size, n) > size
+
+
+def test_a_stand_in_counts_only_where_its_primary_does():
+    slots = [("a", None), ("b", None), ("e", "c"), ("d", None)]
+    tally = Tally(WriteQuorum(n=3, w=2), slots, (set("abc"), set("abd")))
+    tell(tally.succeeded, "a")
+    tally.succeeded("e")
+    assert tally.verdict is QuorumVerdict.PENDING
+    tell(tally.failed, "bd")
+    assert (tally.verdict, tally.shortfall()) == (QuorumVerdict.LOST, ("W", 2, 1))
+
+
+def test_an_empty_newcomer_is_an_answer_even_without_notfound_ok():
+    tally = asking(ReadTally, ReadQuorum(n=3, r=2, notfound_ok=False))
+    tell(tally.succeeded, "ac")
+    tell(tally.missing, "d")
+    assert tally.verdict is QuorumVerdict.MET
+
+
+@given(THREE, THREE, st.permutations(NODES), st.booleans(), st.data())
+def test_not_found_needs_a_quorum_of_both_sets(old, new, order, basic_quorum, data):
+    quorum = ReadQuorum(n=3, r=2, notfound_ok=False, basic_quorum=basic_quorum)
+    tally = asking(ReadTally, quorum, old, new)
+    said = {"missing": set(), "failed": set(), "succeeded": set()}
+    for node in (node for node in order if node in old | new):
+        outcome = data.draw(st.sampled_from(["missing", *said]))
+        said[outcome].add(node)
+        tell(getattr(tally, outcome), node)
+        if tally.verdict is not QuorumVerdict.PENDING:
+            break
+    assert tally.verdict is not QuorumVerdict.PENDING
+    if tally.only_not_found:
+        assert not said["succeeded"]
+        assert min(len(old & said["missing"]), len(new & said["missing"])) >= 2
+    else:
+        assert said["succeeded"] or said["failed"]

@@ -1,0 +1,268 @@
+"""The tallies: tables for rules that are easy to get wrong, and models for the others."""
+
+from dataclasses import dataclass, field
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.tally import QuorumVerdict, ReadTally, Tally
+
+
+def _slots(primaries, stand_ins):
+    """The primaries are a, b and c, the stand-ins x and y."""
+    return [(node, None) for node in "abc"[:primaries]] + [
+        *zip("xy"[:stand_ins], "cb", strict=False)
+    ]
+
+
+def _write_tally(primaries, stand_ins=0, **quorum):
+    return Tally(WriteQuorum(n=3, **{"w": 2, **quorum}), _slots(primaries, stand_ins))
+
+
+def _read_tally(primaries, stand_ins=0, **quorum):
+    return ReadTally(ReadQuorum(n=3, **{"r": 2, **quorum}), _slots(primaries, stand_ins))
+
+
+def test_write_is_met_at_the_wth_copy_and_not_before() -> None:
+    tally = _write_tally(3)
+    assert tally.verdict is QuorumVerdict.PENDING
+    tally.succeeded("a")
+    assert tally.verdict is QuorumVerdict.PENDING
+    tally.succeeded("b")
+    assert tally.verdict is QuorumVerdict.MET
+
+
+def test_write_is_lost_as_soon_as_the_silent_nodes_are_too_few() -> None:
+    tally = _write_tally(3, w=3)
+    tally.failed("a")
+    assert tally.verdict is QuorumVerdict.LOST
+    assert tally.shortfall() == ("W", 3, 0)
+
+
+def test_a_stand_in_asked_before_the_failure_is_counted_keeps_a_write_alive() -> None:
+    tally = _write_tally(3, w=3)
+    tally.asked("x", "a")
+    tally.failed("a")
+    assert tally.verdict is QuorumVerdict.PENDING
+    for node in "bcx":
+        tally.succeeded(node)
+    assert tally.verdict is QuorumVerdict.MET
+
+
+def test_stand_in_does_not_count_as_primary() -> None:
+    tally = _write_tally(2, stand_ins=1, pw=2, w=2)
+    tally.succeeded("x")
+    tally.succeeded("a")
+    assert tally.verdict is QuorumVerdict.PENDING
+    tally.failed("b")
+    assert tally.verdict is QuorumVerdict.LOST
+    assert tally.shortfall() == ("PW", 2, 1)
+
+
+@pytest.mark.parametrize("quorum", [{"w": 1, "dw": 2}, {"w": 1, "node_confirms": 2}, {"w": 2}])
+def test_write_needs_the_highest_of_its_requirements(quorum: dict[str, int]) -> None:
+    tally = _write_tally(3, **quorum)
+    tally.succeeded("a")
+    assert tally.verdict is QuorumVerdict.PENDING
+    tally.succeeded("b")
+    assert tally.verdict is QuorumVerdict.MET
+
+
+def test_write_without_any_quorum_still_needs_one_copy() -> None:
+    tally = _write_tally(3, w=0)
+    assert tally.verdict is QuorumVerdict.PENDING
+    tally.succeeded("a")
+    assert tally.verdict is QuorumVerdict.MET
+
+
+@pytest.mark.parametrize(
+    ("quorum", "primaries", "stand_ins", "blamed"),
+    [
+        ({"w": 2, "pw": 2}, 1, 2, ("PW", 2, 1)),
+        ({"w": 2, "node_confirms": 3}, 2, 0, ("node_confirms", 3, 2)),
+        ({"w": 3}, 2, 0, ("W", 3, 2)),
+        ({"w": 1, "dw": 3}, 2, 0, ("DW", 3, 2)),
+    ],
+)
+def test_shortfall_of_a_write_before_anything_is_sent(
+    quorum: dict[str, int], primaries: int, stand_ins: int, blamed: tuple[str, int, int]
+) -> None:
+    tally = _write_tally(primaries, stand_ins, **quorum)
+    assert tally.verdict is QuorumVerdict.LOST
+    assert tally.shortfall(before_sending=True) == blamed
+
+
+def test_read_is_met_at_the_rth_answer() -> None:
+    tally = _read_tally(3)
+    tally.succeeded("a")
+    assert tally.verdict is QuorumVerdict.PENDING
+    tally.missing("b")
+    assert tally.verdict is QuorumVerdict.MET
+
+
+def test_not_found_counts_only_with_notfound_ok() -> None:
+    tally = _read_tally(3, notfound_ok=False)
+    tally.missing("a")
+    tally.missing("b")
+    assert tally.verdict is QuorumVerdict.PENDING, "the third may have it"
+    tally.missing("c")
+    assert tally.verdict is QuorumVerdict.LOST
+    assert tally.only_not_found
+
+
+def test_basic_quorum_gives_up_at_a_majority_without_the_key() -> None:
+    patient = _read_tally(3, r=1, notfound_ok=False)
+    hasty = _read_tally(3, r=1, notfound_ok=False, basic_quorum=True)
+    for tally in (patient, hasty):
+        tally.missing("a")
+        tally.missing("b")
+    assert patient.verdict is QuorumVerdict.PENDING
+    assert hasty.verdict is QuorumVerdict.LOST
+
+
+def test_failure_among_missing_answers_is_not_only_not_found() -> None:
+    tally = _read_tally(3, notfound_ok=False)
+    tally.missing("a")
+    tally.failed("b")
+    assert tally.verdict is QuorumVerdict.LOST
+    assert not tally.only_not_found
+
+
+def test_empty_stand_ins_do_not_count_while_a_primary_is_silent() -> None:
+    tally = _read_tally(1, stand_ins=2)
+    tally.missing("x")
+    tally.missing("y")
+    assert tally.verdict is QuorumVerdict.PENDING
+    tally.succeeded("a")
+    assert tally.verdict is QuorumVerdict.MET
+
+
+def test_empty_stand_ins_count_when_all_primaries_have_answered() -> None:
+    tally = _read_tally(1, stand_ins=2)
+    tally.missing("x")
+    tally.missing("y")
+    tally.failed("a")
+    assert tally.verdict is QuorumVerdict.MET
+
+
+def test_stand_in_with_the_key_counts_at_once() -> None:
+    tally = _read_tally(2, stand_ins=1)
+    tally.succeeded("x")
+    tally.succeeded("a")
+    assert tally.verdict is QuorumVerdict.MET
+
+
+def test_retracted_answer_no_longer_counts() -> None:
+    tally = _read_tally(2)
+    tally.succeeded("a")
+    tally.succeeded("b")
+    tally.failed("b")
+    assert tally.verdict is QuorumVerdict.LOST
+    assert tally.shortfall() == ("R", 2, 1)
+
+
+@pytest.mark.parametrize(
+    ("r", "pr", "primaries", "stand_ins", "blamed"),
+    [
+        (2, 3, 2, 1, ("PR", 3, 2)),
+        (1, 3, 2, 0, ("PR", 3, 2)),
+        (3, 2, 1, 0, ("R", 3, 1)),
+        (3, 0, 2, 0, ("R", 3, 2)),
+    ],
+)
+def test_shortfall_of_a_read_names_pr_or_r(
+    r: int, pr: int, primaries: int, stand_ins: int, blamed: tuple[str, int, int]
+) -> None:
+    tally = _read_tally(primaries, stand_ins, r=r, pr=pr)
+    assert tally.verdict is QuorumVerdict.LOST
+    assert tally.shortfall(before_sending=True) == blamed
+
+
+@dataclass
+class _WriteModel:
+    """The rules of a write quorum, written with sets of nodes."""
+
+    quorum: WriteQuorum
+    primaries: set[int]
+    silent: set[int]
+    acked: set[int] = field(default_factory=set)
+
+    def verdict(self) -> QuorumVerdict:
+        def enough(nodes: set[int]) -> bool:
+            quorum = self.quorum
+            return (
+                len(nodes) >= max(1, quorum.w)
+                and len(nodes) >= quorum.dw
+                and len(nodes) >= quorum.node_confirms
+                and len(nodes & self.primaries) >= quorum.pw
+            )
+
+        if enough(self.acked):
+            return QuorumVerdict.MET
+        return QuorumVerdict.PENDING if enough(self.acked | self.silent) else QuorumVerdict.LOST
+
+
+_COUNT = st.integers(0, 5)
+
+
+@given(
+    st.tuples(_COUNT, _COUNT, _COUNT, _COUNT),
+    st.lists(st.tuples(st.booleans(), st.booleans()), max_size=5),
+)
+def test_write_tally_agrees_with_a_model(
+    counts: tuple[int, int, int, int], nodes: list[tuple[bool, bool]]
+) -> None:
+    w, pw, dw, node_confirms = counts
+    quorum = WriteQuorum(n=5, w=w, pw=pw, dw=dw, node_confirms=node_confirms)
+    tally = Tally(quorum, [(i, None if primary else "a") for i, (primary, _) in enumerate(nodes)])
+    model = _WriteModel(
+        quorum,
+        primaries={i for i, (primary, _) in enumerate(nodes) if primary},
+        silent=set(range(len(nodes))),
+    )
+    assert tally.verdict is model.verdict()
+    for i, (_, stores) in enumerate(nodes):
+        model.silent.discard(i)
+        if stores:
+            model.acked.add(i)
+            tally.succeeded(i)
+        else:
+            tally.failed(i)
+        assert tally.verdict is model.verdict()
+    assert tally.all_replied
+    assert tally.verdict is not QuorumVerdict.PENDING
+
+
+@given(
+    st.integers(1, 4),
+    st.integers(0, 4),
+    st.booleans(),
+    st.booleans(),
+    st.lists(st.sampled_from(["succeeded", "missing", "failed"]), min_size=1, max_size=4),
+)
+def test_read_of_primaries_only_is_met_by_good_answers_and_settles(
+    r: int, pr: int, notfound_ok: bool, basic_quorum: bool, answers: list[str]
+) -> None:
+    quorum = ReadQuorum(n=4, r=r, pr=pr, notfound_ok=notfound_ok, basic_quorum=basic_quorum)
+    tally = ReadTally(quorum, [(node, None) for node in range(len(answers))])
+    good = 0
+    final = tally.verdict
+    for node, answer in enumerate(answers):
+        getattr(tally, answer)(node)
+        good += answer == "succeeded" or (answer == "missing" and notfound_ok)
+        assert (tally.verdict is QuorumVerdict.MET) == (good >= max(r, pr))
+        if final is QuorumVerdict.LOST and not basic_quorum:
+            assert tally.verdict is QuorumVerdict.LOST, "lost is final"
+        final = tally.verdict
+    assert final is not QuorumVerdict.PENDING
+
+
+def test_lost_read_that_found_something_is_not_only_not_found() -> None:
+    tally = _read_tally(3, notfound_ok=False)
+    tally.succeeded("a")
+    tally.missing("b")
+    tally.missing("c")
+    assert tally.verdict is QuorumVerdict.LOST
+    assert not tally.only_not_found

@@ -1,0 +1,57 @@
+"""Placements and surveys of clusters that exist only as data."""
+
+from dataclasses import replace
+
+from dynamo.core.cluster.placement import Seat
+from dynamo.core.cluster.replica_counts import NVals
+from dynamo.core.ids import Bucket, encode_bucket, type_prefix
+from dynamo.core.rebalancing import transitions
+from dynamo.core.rebalancing.move_progress import MoveProgress, Survey
+
+TYPE = type_prefix(b"default")
+BUCKET = encode_bucket(Bucket(b"default", b"b"))
+N_IS_3 = NVals({TYPE: 3}, {TYPE: 3})
+
+COPY_BYTES = 1_000_000
+SEAT = Seat(voter=b"disk")
+
+
+def seats(size, zones=("",)):
+    """Equal members n1, n2, ..., which take the zones in turn."""
+    return {f"n{i + 1}": SEAT._replace(zone=zones[i % len(zones)]) for i in range(size)}
+
+
+def born(size, zones=("",), partitions=32, n=3):
+    """The placement of equal nodes that started together."""
+    return transitions.found_cluster(seats(size, zones), partitions, {TYPE: n}, born_ms=1)
+
+
+def finished(placement):
+    """The placement after all its moves."""
+    return transitions.finish_moves(placement, placement.members, [*placement.targets])
+
+
+def incoming(placement):
+    """The node of each copy that is being made."""
+    return [node for partition in placement.targets for node in placement.newcomers(partition)]
+
+
+def held_by(placement, node):
+    """The number of partitions that a node serves."""
+    return sum(node in nodes for nodes in placement.replicas)
+
+
+def surveyed(placement, *, silent=(), removed=(), copied=(), **special):
+    """The answers of the members. `special` has by node, member or not, what it says otherwise."""
+    removed = placement.gone.union(removed)
+    told = {}
+    for node in sorted({*placement.members, *special} - {*silent, *removed}):
+        usual = MoveProgress(
+            epoch=placement.epoch,
+            seat=SEAT._replace(machine=placement.members.get(node, SEAT).machine),
+            copied=frozenset(copied),
+            held_bytes=held_by(placement, node) * COPY_BYTES,
+            room_bytes=10**12,
+        )
+        told[node] = replace(usual, **special.get(node, {}))
+    return Survey(placement, told, removed)

@@ -1,0 +1,206 @@
+"""Dealing shares the copies fairly, keeps zones and machines apart, and moves little."""
+
+import random
+import zlib
+from collections import Counter
+
+import pytest
+
+from dynamo.core.cluster.ring import PARTITIONS_MAX
+from dynamo.core.cluster.zones import sites_of
+from dynamo.core.rebalancing.assignment import MemberLoad, assign_partitions
+from dynamo.core.rebalancing.balance import SlotTable, fair_loads
+from tests.unit.core.rebalancing.sizes import IS_THOROUGH, seeds
+
+
+def equal(size, zones=("",)):
+    return {f"n{i}": MemberLoad(1, zones[i % len(zones)]) for i in range(size)}
+
+
+def born(members, partitions=256):
+    return assign_partitions([()] * partitions, members, 3)
+
+
+def loads(replicas, n=None):
+    return Counter(node for nodes in replicas for node in nodes[:n])
+
+
+def gained(before, after):
+    return loads(list(set(new) - set(old)) for old, new in zip(before, after, strict=True))
+
+
+def assert_even(replicas, size):
+    """Loads differ by one copy at most, which is a tenth of the mean at 10 copies a node."""
+    held = loads(replicas)
+    assert len(held) == size
+    assert max(held.values()) - min(held.values()) <= 1
+    assert max(held.values()) <= 1.1 * held.total() / size
+
+
+@pytest.mark.parametrize(
+    ("partitions", "size"),
+    [(256, size) for size in (range(2, 77) if IS_THOROUGH else (2, 3, 4, 7, 30, 76))]
+    + [(1024, size) for size in (range(2, 301) if IS_THOROUGH else (300,))],
+)
+def test_equal_nodes_that_start_together_are_within_a_tenth_of_the_mean(partitions, size):
+    assert_even(born(equal(size), partitions), size)
+
+
+@pytest.mark.parametrize(
+    ("partitions", "sizes"),
+    [(256, range(2, 77)), (1024, range(2, 301))]
+    if IS_THOROUGH
+    else [(256, range(2, 13)), (1024, (5, 100, 299, 300))],
+)
+def test_a_cluster_that_grows_stays_even_and_moves_copies_only_to_new_nodes(partitions, sizes):
+    now = [("n0",)] * partitions
+    for size in sizes:
+        before, now = now, assign_partitions(now, equal(size), 3)
+        assert_even(now, size)
+        assert gained(before, now).keys().isdisjoint(loads(before))
+
+
+@pytest.mark.parametrize("partitions", [8, 32, 256, 1024, 4096])
+def test_a_sixth_node_moves_the_least_possible(partitions):
+    five = born(equal(5), partitions)
+    assert gained(five, assign_partitions(five, equal(6), 3)) == {"n5": 3 * partitions / 6}
+
+
+@pytest.mark.parametrize("size", [4, 6, 12, 30])
+def test_a_loss_moves_only_what_the_lost_node_held(size):
+    before = born(equal(size))
+    after = assign_partitions(before, equal(size - 1), 3)
+    assert_even(after, size - 1)
+    assert gained(before, after).total() == loads(before)[f"n{size - 1}"]
+
+
+def test_the_requests_of_a_node_that_is_down_spread_over_all_others():
+    replicas = born(equal(8))
+    for down in equal(8):
+        partners = loads(nodes for nodes in replicas if down in nodes)
+        del partners[down]
+        assert max(partners.values()) < 1.25 * partners.total() / 7
+
+
+@pytest.mark.parametrize("n", [1, 2])
+def test_buckets_with_fewer_replicas_are_even_too(n):
+    now = [()] * 256
+    for size in (5, 6, 12, 7):
+        now = assign_partitions(now, equal(size), 3)
+        assert_even([nodes[:n] for nodes in now], size)
+
+
+@pytest.mark.parametrize(
+    ("weights", "zones", "held"),
+    [
+        ([1, 1, 2, 2, 3, 3], "aaaaaa", [64, 64, 128, 128, 192, 192]),
+        ([1000, 1, 1, 1, 1], "aaaaa", [256, 128, 128, 128, 128]),
+        ([1, 1, 1, 1, 3], "abbcc", [256, 128, 128, 64, 192]),
+        ([1, 1, 1, 1, 1], "abbbb", [256, 128, 128, 128, 128]),
+        ([1, 1, 1, 1], "aabb", [192, 192, 192, 192]),
+    ],
+)
+def test_load_follows_weight_as_far_as_distinct_nodes_and_zones_allow(weights, zones, held):
+    members = {f"n{i}": share for i, share in enumerate(map(MemberLoad, weights, zones))}
+    for replicas in born(members), assign_partitions(born(equal(4)), members, 3):
+        assert [loads(replicas)[node] for node in members] == held
+
+
+def test_the_most_partitions_are_dealt_evenly_with_the_work_of_a_thousand(monkeypatch):
+    takeovers, take = [], SlotTable.take
+    monkeypatch.setattr(SlotTable, "take", lambda *what: takeovers.append(take(*what)))
+    six = born(equal(6), PARTITIONS_MAX)
+    seven = assign_partitions(six, equal(7), 3)
+    assert len(takeovers) < 5000
+    assert gained(six, seven).keys() == {"n6"}
+    assert [*loads(seven).values()] == pytest.approx([3 * PARTITIONS_MAX / 7] * 7, rel=0.01)
+
+
+def test_many_partitions_that_do_not_repeat_stay_where_they_are_too():
+    in_ranges = sorted(born(equal(4), 2048))
+    assert assign_partitions(in_ranges, equal(4), 3) == in_ranges
+
+
+def assert_fair(replicas, members):
+    sites = sites_of(members)
+    weights = [members[node].weight for node in sites]
+    fair = fair_loads(weights, [*sites.values()], len(replicas), len(replicas[0]))
+    assert [loads(replicas)[node] for node in sites] == pytest.approx(fair, abs=1)
+
+
+def assert_zones_apart(nodes, members):
+    """No zone has two copies more than another that has a node left."""
+    sizes = Counter(share.zone for share in members.values())
+    taken = Counter()
+    for node in nodes:
+        taken[members[node].zone] += 1
+        assert all(taken[zone] >= min(sizes[zone], max(taken.values()) - 1) for zone in sizes)
+
+
+@pytest.mark.parametrize("seed", seeds(25))
+def test_after_any_change_zones_are_apart_loads_are_fair_and_a_second_deal_moves_nothing(seed):
+    rng = random.Random(seed)
+    now, members, zones = [()] * rng.choice([8, 16, 32]), {}, rng.randint(1, 5)
+    for _ in range(6):
+        members = {node: share for node, share in members.items() if rng.random() < 0.8}
+        for number in rng.sample(range(14), rng.randint(1, 5)):
+            members[f"n{number}"] = MemberLoad(
+                rng.choice([1, 1, 2, 5, 1000]), str(rng.randrange(zones))
+            )
+        n = rng.choice([1, 2, 3, 3, 3, 5])
+        now, copies = assign_partitions(now, members, n), min(n, len(members))
+        for nodes in now:
+            assert len(nodes) == len({*nodes}) == copies
+            assert_zones_apart(nodes, members)
+        assert_fair(now, members)
+        assert assign_partitions(now, dict(reversed(members.items())), n) == now
+
+
+def assert_machines_apart(nodes, members):
+    """No machine has a second copy before each has one, and so on; the first round is by zones."""
+    sites = sites_of(members)
+    sizes = Counter(sites.values())
+    taken = Counter()
+    for node in nodes:
+        taken[sites[node]] += 1
+        assert all(taken[site] >= min(sizes[site], max(taken.values()) - 1) for site in sizes)
+    machines = {site.machine: site for site in sizes}
+    assert_zones_apart([sites[node].machine for node in nodes[: len(sizes)]], machines)
+
+
+@pytest.mark.parametrize("seed", seeds(25))
+def test_after_any_change_machines_are_apart_too(seed):
+    rng = random.Random(seed)
+    now, members = [()] * rng.choice([8, 16, 32]), {}
+    zones = [str(rng.randrange(rng.choice([1, 3]))) for _ in range(rng.randint(1, 6))]
+    for _ in range(5):
+        members = {node: share for node, share in members.items() if rng.random() < 0.8}
+        for number in rng.sample(range(14), rng.randint(1, 6)):
+            machine = rng.randrange(len(zones))
+            name = rng.choice([f"m{machine}"] * 5 + [""])
+            members[f"n{number}"] = MemberLoad(rng.choice([1, 1, 2, 5, 1000]), zones[machine], name)
+        n = rng.choice([1, 2, 3, 3, 3, 5])
+        now = assign_partitions(now, members, n)
+        for nodes in now:
+            assert len(nodes) == len({*nodes}) == min(n, len(members))
+            assert_machines_apart(nodes, members)
+        assert_fair(now, members)
+        assert assign_partitions(now, members, n) == now
+
+
+def test_machines_of_equal_nodes_in_two_racks_get_equal_shares():
+    members = {f"n{i}": MemberLoad(1, "ab"[i % 2], f"m{i % 4}") for i in range(16)}
+    assert_even(born(members), 16)
+
+
+@pytest.mark.parametrize(("seed", "checksum"), [(1, 1146926560), (3, 3602241688)])
+def test_a_cluster_without_machines_is_dealt_as_release_0_1_0_deals_it(seed, checksum):
+    """A plan that a node of one release shows may be committed through a node of the other."""
+    # With seed 1 a tie depends on how a sum is rounded; the checksum is that on Python 3.11.
+    rng, now, members, dealt = random.Random(seed), [()] * 32, {}, []
+    for _ in range(20):
+        members = {node: share for node, share in members.items() if rng.random() < 0.8}
+        for number in rng.sample(range(14), 3):
+            members[f"n{number}"] = MemberLoad(rng.choice([1, 1, 2, 5]), rng.choice("aabc"))
+        dealt.append(now := assign_partitions(now, members, rng.choice([2, 3, 5])))
+    assert zlib.crc32(repr(dealt).encode()) == checksum

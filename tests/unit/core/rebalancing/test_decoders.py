@@ -1,0 +1,124 @@
+"""Placements, promises and progress that are damaged are refused, or can be used."""
+
+import contextlib
+import random
+from dataclasses import replace
+
+import msgpack
+import pytest
+
+from dynamo.core.cluster.placement import EPOCH_MAX, Seat, decode_placement
+from dynamo.core.cluster.replica_counts import ReplicaCount
+from dynamo.core.cluster.ring import ring_of
+from dynamo.core.rebalancing.move_progress import (
+    MoveProgress,
+    Survey,
+    decode_progress,
+    encode_progress,
+)
+from dynamo.core.rebalancing.paxos import Ballot, Promises, decode_promises, encode_promises
+from dynamo.core.rebalancing.report import status_of
+from dynamo.core.rebalancing.transitions import begin_rebalance
+from dynamo.errors import CodecError
+from tests.unit.core.rebalancing.clusters import SEAT, TYPE, born, seats, surveyed
+from tests.unit.core.rebalancing.sizes import seeds
+
+PLACEMENT = begin_rebalance(born(3, "ab", partitions=8), seats(4, "ab"))
+FACT = PLACEMENT.to_fact()
+PROMISES = Promises(7, Ballot(9, "n2"), Ballot(8, "n1"), b"value")
+PROGRESS = MoveProgress(epoch=2, seat=SEAT, copied=frozenset([1, 5]), copy_s=0.5, obstacle="é")
+
+
+def use_placement(fact):
+    placement = decode_placement(fact)
+    status_of(surveyed(placement))
+    for partition in range(8):
+        assert ring_of(placement).preference_list(partition, 3).primaries
+
+
+def use_progress(data):
+    status = status_of(Survey(PLACEMENT, dict.fromkeys(seats(5), decode_progress(data))))
+    assert status.bytes_left >= 0
+
+
+@pytest.mark.parametrize(
+    ("data", "use"),
+    [
+        (FACT.body, lambda data: use_placement(FACT._replace(body=data))),
+        (FACT.version, lambda data: use_placement(FACT._replace(version=data))),
+        (encode_promises(PROMISES), lambda data: decode_promises(data).next_ballot("n1")),
+        (encode_progress(PROGRESS), use_progress),
+    ],
+    ids=["placement", "version", "promises", "progress"],
+)
+def test_damage_causes_no_other_error_than_a_refusal(data, use):
+    use(data)
+    for wrong in data + b"\0", b"\x91" * 100_000, *(data[:end] for end in range(len(data))):
+        with pytest.raises(CodecError):
+            use(wrong)
+    rng = random.Random(1)
+    for _ in seeds(500):
+        at = rng.randrange(len(data))
+        with contextlib.suppress(CodecError):
+            use(data[:at] + rng.randbytes(1) + data[at + rng.choice([0, 1, 1, 1, 2]) :])
+
+
+def test_promises_and_progress_survive_their_encoding():
+    assert decode_promises(encode_promises(PROMISES)) == PROMISES
+    assert decode_progress(encode_progress(PROGRESS)) == PROGRESS
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"epoch": 1},
+        {"epoch": EPOCH_MAX},
+        {"born_ms": -1},
+        {"changed": [1]},
+        {"replicas": [()] * 8},
+        {"replicas": [("n1", "n1")] * 8},
+        {"targets": {8: ("n1",)}},
+        {"targets": {}, "resizing": frozenset([0])},
+        {"counts": {TYPE: ReplicaCount(0, 3)}},
+        {"counts": {b"": ReplicaCount(3, 3)}},
+        {"members": seats(4) | {"no name": SEAT}},
+        {"members": seats(4) | {"n1": Seat(weight=-1)}},
+        {"members": seats(4) | {"n1": Seat(state=9)}},
+    ],
+)
+def test_a_placement_that_contradicts_itself_is_refused(wrong):
+    with pytest.raises(CodecError):
+        decode_placement(replace(PLACEMENT, **wrong).to_fact())
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"epoch": -1},
+        {"epoch": "7"},
+        {"promised": (7, "n2")},
+        {"accepted": (0, "")},
+        {"value": "text"},
+    ],
+)
+def test_promises_that_no_voter_makes_are_refused(wrong):
+    with pytest.raises(CodecError):
+        decode_promises(msgpack.packb(PROMISES._replace(**wrong)))
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [{"held_bytes": -1}, {"room_bytes": -1}, {"copy_s": float("nan")}, {"obstacle": "x" * 201}],
+)
+def test_progress_out_of_its_limits_is_refused(wrong):
+    with pytest.raises(CodecError):
+        decode_progress(encode_progress(replace(PROGRESS, **wrong)))
+
+
+def test_the_placement_that_wins_has_grown_or_else_is_older_or_else_is_of_a_later_epoch():
+    rising = [(False, 5, 9), (True, 7, 9), (True, 6, 255), (True, 6, 256)]
+    versions = [
+        replace(PLACEMENT, has_grown=has_grown, born_ms=born_ms, epoch=epoch).to_fact().version
+        for has_grown, born_ms, epoch in rising
+    ]
+    assert versions == sorted({*versions})

@@ -1,0 +1,129 @@
+"""Placements with machines and gateways: what is due, what is planned, and what a plan says."""
+
+from dataclasses import replace
+
+import msgpack
+import pytest
+
+from dynamo.core.cluster.placement import SeatState, decode_placement
+from dynamo.core.rebalancing import transitions
+from dynamo.core.rebalancing.changes import Changes, planned_placement
+from dynamo.core.rebalancing.move_progress import MoveProgress, decode_progress, encode_progress
+from dynamo.core.rebalancing.next_placement import due_placement
+from dynamo.core.rebalancing.report import preview_of, status_of
+from dynamo.errors import BadRequest
+from tests.unit.core.rebalancing.clusters import (
+    N_IS_3,
+    SEAT,
+    TYPE,
+    born,
+    finished,
+    held_by,
+    surveyed,
+)
+
+
+def on_machines(count, machines):
+    seats = {f"n{i + 1}": SEAT._replace(machine=f"m{i % machines + 1}") for i in range(count)}
+    return transitions.found_cluster(seats, 32, {TYPE: 3}, born_ms=1)
+
+
+def next_of(survey):
+    return due_placement(survey, N_IS_3, may_admit=True, may_switch_some=True)
+
+
+def asking(**fields):
+    return {"seat": SEAT._replace(state=SeatState.WAITS, **fields)}
+
+
+def machines_of(placement):
+    return {len({placement.sites[node] for node in nodes}) for nodes in placement.wanted}
+
+
+def test_a_seat_without_a_machine_has_the_four_fields_of_release_0_1_0():
+    members, *_ = msgpack.unpackb(born(3).to_fact().body, strict_map_key=False)
+    told = msgpack.unpackb(encode_progress(MoveProgress(epoch=1, seat=SEAT)))
+    assert {len(seat) for _, seat in members} == {len(told["seat"])} == {4}
+
+
+def test_machines_and_gateways_survive_encoding():
+    seat = SEAT._replace(weight=0, machine="m1")
+    placement = on_machines(6, 3)
+    placement = replace(placement, members={**placement.members, "g": seat})
+    assert decode_placement(placement.to_fact()).members == placement.members
+    assert decode_progress(encode_progress(MoveProgress(epoch=1, seat=seat))).seat == seat
+
+
+def test_members_that_turn_out_to_share_a_machine_are_moved_apart():
+    told = {node: {"seat": SEAT._replace(machine="m")} for node in ("n1", "n2")}
+    after = next_of(surveyed(born(4), **told))
+    assert machines_of(after) == {3}
+    assert next_of(surveyed(finished(after))) is None
+
+
+def test_a_node_that_names_no_machine_any_more_is_a_machine_by_itself():
+    placement = on_machines(6, 3)
+    assert next_of(surveyed(placement, n4={"seat": SEAT})).machines["n4"] == "n4"
+    assert next_of(surveyed(placement, n4={"seat": SEAT, "awaits_level": True})) is None
+
+
+def test_a_gateway_does_not_decide_the_zone_of_its_machine():
+    gateways = {f"g{i}": {"seat": SEAT._replace(weight=0, machine=f"n{i}")} for i in (1, 2)}
+    status = status_of(surveyed(next_of(surveyed(born(6, "abc"), **gateways))))
+    zones = {share.node: share.zone for share in status.nodes}
+    assert (zones["n1"], zones["g1"], status.zones_shared) == ("a", "a", [])
+
+
+def test_a_successor_on_another_machine_gets_no_replica_slot_beside_its_neighbours():
+    survey = surveyed(on_machines(6, 3), n7=asking(machine="m2"))
+    assert machines_of(planned_placement(Changes(replace={"n1": "n7"}), survey)) == {3}
+
+
+def test_a_zone_is_given_to_a_whole_machine():
+    survey = surveyed(on_machines(6, 3))
+    assert planned_placement(Changes(zone={"n4": "a"}), survey).members["n1"].zone == "a"
+    with pytest.raises(BadRequest, match="one machine"):
+        planned_placement(Changes(zone={"n1": "a", "n4": "b"}), survey)
+
+
+def test_a_gateway_joins_without_a_move_and_without_free_space():
+    survey = surveyed(born(3), g={"seat": SEAT._replace(weight=0), "room_bytes": 0})
+    after = next_of(survey)
+    assert ("g" in after.members, after.targets, "g" in after.voters) == (True, {}, False)
+    assert next_of(surveyed(after)) is None
+
+
+def test_a_gateway_does_not_count_as_a_member_that_is_left():
+    with pytest.raises(BadRequest, match="2 would be left"):
+        planned_placement(Changes(weight={"n1": 0}), surveyed(born(3)))
+
+
+def test_a_node_that_becomes_a_gateway_keeps_a_share_if_that_is_given_up_or_others_die():
+    moving = planned_placement(Changes(weight={"n1": 0}), surveyed(born(4)))
+    assert held_by(finished(moving), "n1") == 0
+    assert next_of(surveyed(transitions.abort_moves(moving))) is None
+    assert all("n1" in nodes for nodes in next_of(surveyed(moving, removed=["n2"])).wanted)
+
+
+def notes_of(placement, **new):
+    survey = surveyed(placement, **new)
+    return preview_of(
+        "", planned_placement(Changes(join=[*new]), survey), survey.progress_by_node
+    ).notes
+
+
+@pytest.mark.parametrize(("size", "zones"), [(3, "abc"), (6, "abc")])
+def test_a_plan_says_that_a_new_node_relieves_only_its_own_zone(size, zones):
+    (note,) = notes_of(born(size, zones), n9=asking(zone="a"))
+    assert all(words in note for words in ("only zone 'a'", "'b' and 'c'"))
+
+
+def test_a_plan_says_that_a_new_node_relieves_only_its_own_machine():
+    (note,) = notes_of(on_machines(6, 3), n9=asking(machine="m2"))
+    assert "only machine 'm2'" in note
+
+
+def test_a_plan_has_no_such_note_if_all_are_relieved():
+    assert not notes_of(born(4), n9=asking())
+    assert not notes_of(born(8, "abcd"), n9=asking(zone="a"))
+    assert not notes_of(born(3, "abc"), **{zone: asking(zone=zone) for zone in "abc"})

@@ -1,0 +1,68 @@
+"""What the operations of a consistent bucket do with the concurrent values of an ordinary one."""
+
+import pytest
+
+from dynamo.core.consistent_buckets import state_after_operation
+from dynamo.core.datatypes.operations import ReadObject, ReplaceObject, RestoreObject, TouchObject
+from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.encoding.codec import decode_value, encode_siblings, encode_value
+from dynamo.core.ids import Actor
+from dynamo.core.values import Conflicts, Value
+from dynamo.core.versioning.conditions import ALWAYS
+from dynamo.core.versioning.siblings import EMPTY, Siblings
+from dynamo.core.versioning.stamps import OrderPosition, stamp_after, term_after, term_ballot
+from dynamo.errors import BadRequest
+
+A, B, C = (Actor(letter * 8) for letter in (b"a", b"b", b"c"))
+SIBLINGS, LATEST = Conflicts.SIBLINGS, Conflicts.LATEST
+STAMP = stamp_after(b"", term_ballot(b"ours", 1, term_after(b"", 1)), 1)
+TOMBSTONE = encode_value(Value(body=b"", deleted=True))
+
+
+def concurrent(older_policy, newer_policy, **newer):
+    first = encode_value(Value(body=b"older", modified_at_ms=1), policy=older_policy)
+    second = encode_value(Value(body=b"newer", modified_at_ms=2, **newer), policy=newer_policy)
+    return Siblings({A: (1, (first,)), B: (1, (second,))})
+
+
+def applied(state, operation):
+    position = OrderPosition(STAMP, b"", is_agreed=True)
+    moment = Moment(9, 9, 0, 6, False, lambda _: False, False, True, position)
+    return state_after_operation(state, C, 0, operation, moment).state
+
+
+@pytest.mark.parametrize(
+    "state",
+    [
+        concurrent(SIBLINGS, SIBLINGS),
+        concurrent(SIBLINGS, LATEST),
+        concurrent(LATEST, SIBLINGS),
+        concurrent(None, None),
+        concurrent(None, None, deleted=True),
+    ],
+    ids=["both", "older", "newer", "unrecorded", "unrecorded-beside-a-delete"],
+)
+def test_no_operation_drops_a_value_that_may_be_a_sibling(state):
+    delete = ReplaceObject(TOMBSTONE, ALWAYS, True, False, LATEST, None, True, False)
+    for held, operation in [
+        (state, ReadObject()),
+        (state, TouchObject(99)),
+        (state, delete),
+        (EMPTY, RestoreObject(encode_siblings(state), False, False, False)),
+    ]:
+        with pytest.raises(BadRequest, match="siblings"):
+            applied(held, operation)
+
+
+@pytest.mark.parametrize(
+    ("state", "body"),
+    [
+        (concurrent(LATEST, LATEST), b"newer"),
+        (concurrent(Conflicts.LAST_WRITE_WINS, Conflicts.LAST_WRITE_WINS), b"newer"),
+        (concurrent(SIBLINGS, SIBLINGS, deleted=True), b"older"),
+        (concurrent(SIBLINGS, SIBLINGS, expires_at_ms=3), b"older"),
+    ],
+    ids=["hidden", "last-write-wins", "deleted", "expired"],
+)
+def test_a_key_that_showed_one_value_keeps_it(state, body):
+    assert [decode_value(one).body for _, one in applied(state, ReadObject()).dots()] == [body]

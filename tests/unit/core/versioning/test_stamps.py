@@ -1,0 +1,86 @@
+"""The order of stamps, and which siblings count."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.datatypes.content import Content, ContentNode, Kind
+from dynamo.core.datatypes.versions import Version, to_value, to_version
+from dynamo.core.encoding.codec import (
+    STAMPED,
+    are_all_stamped,
+    encode_siblings,
+    encode_value,
+    stamp_of,
+    stamps_in,
+    unstamped,
+)
+from dynamo.core.objects.dead_keys import death_ms
+from dynamo.core.values import Value
+from dynamo.core.versioning import stamps
+from dynamo.core.versioning.siblings import EMPTY
+
+OWN, OTHER = stamps.cluster_tag("eu", 1), stamps.cluster_tag("us", 1)
+FIRST = stamps.term_after(b"", 9)
+SECOND = stamps.term_after(FIRST, 1)
+
+
+def of_set(instant_us, base=b"", cluster=OWN):
+    return stamps.stamp_after(base, stamps.set_ballot(cluster, instant_us), 5)
+
+
+def of_update(base, term=FIRST, floor_us=0, serial=5):
+    return stamps.stamp_after(base, stamps.term_ballot(OWN, floor_us, term), serial)
+
+
+def test_an_update_comes_between_its_base_and_the_next_set():
+    first = of_update(base := of_set(10))
+    later = [of_update(first, serial=6), of_update(base, SECOND, serial=1), of_set(3, base)]
+    assert sorted({base, first, *later}) == [base, first, *later]
+
+
+def test_an_update_outranks_all_up_to_its_floor_and_no_later_set():
+    assert of_update(of_set(20), SECOND) < of_update(b"", floor_us=20) < of_set(21)
+
+
+def test_the_highest_stamp_of_each_cluster_counts_and_so_does_none():
+    highest = {b"", of_set(2), of_set(1, cluster=OTHER)}
+    assert stamps.winning_stamps([of_set(1), *highest]) == highest
+
+
+@given(st.integers(0, 40), st.integers(1, 300))
+def test_a_stamp_is_found_whatever_the_length_of_the_state(actors, counter):
+    seen = {bytes([number]) * 8: counter + number for number in range(actors)}
+    value = to_value(Version(seen, stamp=of_set(7)), 0)
+    assert stamp_of(encode_value(value)) == to_version(value).stamp == of_set(7)
+    assert unstamped(encode_value(value)) == encode_value(to_value(Version(seen), 0))
+
+
+def test_the_body_of_a_plain_object_is_never_taken_for_a_stamp():
+    body = bytes([STAMPED, len(of_set(7))]) + of_set(7)
+    assert stamp_of(encode_value(Value(body=body, expires_at_ms=0xCD01))) == b""
+
+
+@given(st.binary(max_size=60))
+def test_any_bytes_can_be_searched_for_stamps(data):
+    assert all(stamp in data for stamp in stamps_in(data))
+
+
+@given(st.none() | st.integers(0, 2**53), st.sampled_from([5, 1_800_000_000_000]), st.booleans())
+def test_a_stamp_does_not_change_when_a_lone_value_dies(until_ms, now_ms, is_deleted):
+    lives = [] if is_deleted else [Content(Kind.STRING, ContentNode(), now_ms, until_ms)]
+    values = [to_value(Version({}, lives, 3, stamp=stamp), now_ms) for stamp in (of_set(7), b"")]
+    stamped, plain = (
+        encode_siblings(EMPTY.write(b"a" * 8, encode_value(v), {}, 0)) for v in values
+    )
+    assert death_ms(stamped) == death_ms(plain)
+    assert [*map(are_all_stamped, (stamped, plain, b""))] == [True, False, False]
+
+
+def test_a_merging_value_hides_what_the_values_that_it_replaces_have_hidden():
+    merging = stamps.inherited_stamps(
+        [stamps.inherited_stamps([of_set(5)]), of_set(5, cluster=OTHER), b""]
+    )
+    later, losers = of_update(of_set(5)), [of_update(of_set(4)), of_set(4, cluster=OTHER)]
+    assert stamps.winning_stamps([merging, *losers, later]) == {merging, later}
+    assert stamps.winning_stamps([merging, *losers]) == {merging}
+    assert stamps.is_plausible(merging)

@@ -1,0 +1,27 @@
+"""Which files and directories every account can read."""
+
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from dynamo.files.private_files import is_exposed
+
+
+@pytest.mark.parametrize(
+    ("modes", "exposed"),
+    [
+        ((0o755, 0o755, 0o644), [True, True]),
+        ((0o711, 0o711, 0o640), [True, False]),
+        ((0o755, 0o770, 0o644), [False, False]),
+        ((0o700, 0o755, 0o644), [False, False]),
+    ],
+)
+def test_one_private_directory_on_the_way_protects_what_is_below(modes, exposed):
+    with tempfile.TemporaryDirectory(dir="/tmp") as top:  # pytest's own directory is private
+        paths = Path(top), Path(top, "data"), Path(top, "data/key")
+        paths[1].mkdir()
+        paths[2].touch()
+        for path, mode in zip(paths, modes, strict=True):
+            path.chmod(mode)
+        assert [is_exposed(path) for path in paths[1:]] == exposed

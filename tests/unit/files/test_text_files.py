@@ -1,0 +1,67 @@
+"""Every command reads a text file as editors and shells save it."""
+
+import io
+import json
+import os
+from unittest.mock import Mock
+
+import pytest
+from click.testing import CliRunner
+
+from dynamo.cli import main
+from dynamo.commands.properties_option import parse_properties
+from dynamo.credentials import find_credentials, read_login
+from dynamo.files.text_files import NotText, read_text
+from dynamo.settings.toml_files import load
+from tests.unit.commands.asked import fake_node
+from tests.unit.commands.running import run
+
+CARD = {"name": "us", "identity": "a" * 16, "cluster": "us", "partitions": 8, "addresses": ["h:1"]}
+
+
+@pytest.fixture(params=["utf-8-sig", "utf-16", "utf-16-be", "utf-32", "marked twice", "^Z"])
+def saved(request, tmp_path):
+    def save(text, path=tmp_path / "file"):
+        odd = {"marked twice": f"\ufeff\ufeff{text}", "^Z": f"{text}\x1a"}.get(request.param)
+        path.write_text(odd or text, "utf-8" if odd else request.param, newline="\r\n")
+        path.chmod(0o600)
+        return path
+
+    return save
+
+
+def test_settings_logins_and_properties(saved):
+    assert load(saved('[node]\nnode_id = "n1"\ndata_dir = "Büro"\n')).node.data_dir.name == "Büro"
+    assert read_login(saved("app:pässword\n")) == ("app", "pässword")
+    assert parse_properties(Mock(), Mock(), "@" + str(saved('{"n_val": 2}\n'))) == {"n_val": 2}
+
+
+async def test_the_card_of_a_region(saved, monkeypatch):
+    monkeypatch.setattr("dynamo.commands.regions._ask", Mock())
+    async with fake_node() as node:
+        done = await run(node, "region", "add", str(saved(json.dumps(CARD, indent=1))))
+    assert done.exit_code == 0, done.output
+
+
+def test_the_record_and_the_authority_of_a_prepared_cluster(saved, tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "fsync", lambda descriptor: None)
+    prepare, record = ["prepare", str(tmp_path / "shop")], tmp_path / "shop/prepared.json"
+    CliRunner().invoke(main, [*prepare, "a", "b", "c", "--partitions", "64"])
+    saved(record.read_text(), record)
+    assert "n1, n2, n3, n4" in CliRunner().invoke(main, [*prepare, "d"]).output
+    authority = saved((tmp_path / "shop/ca.pem").read_text())
+    assert len(find_credentials(user="", ca_file=authority).tls.get_ca_certs()) == 1
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        (b"a\nsecret\xe4", "line 2 is not UTF-8"),
+        ("a\n\u0a0a\nsecret".encode("utf-16")[:-1], "line 3 is not UTF-16"),
+        (b"secret" * 20, "more than 100 bytes"),
+    ],
+)
+def test_a_refusal_names_its_cause_and_shows_no_content(content, cause):
+    with pytest.raises(NotText, match=cause) as raised:
+        read_text(io.BytesIO(content), 100)
+    assert "secret" not in repr([raised.value, raised.value.__context__])

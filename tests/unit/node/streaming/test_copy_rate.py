@@ -1,0 +1,23 @@
+"""The pace that a node measures in a move."""
+
+from dynamo.node.calls import committed
+from dynamo.node.streaming.copy_rate import BYTES_MIN, MoveMeter
+from dynamo.storage.engine import PutRow
+from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.tables import Table
+
+
+async def test_the_pace_of_a_large_move_outlasts_a_small_move_and_a_restart():
+    now_s, engine = 0.0, MemoryEngine(Disk())
+    pace = MoveMeter(engine, lambda: now_s)
+    assert pace.bytes_per_s == 0
+    for name, size_bytes in (b"large", BYTES_MIN), (b"small", 1000):
+        pace.begin()
+        now_s += 60
+        pace.stalled()
+        batch = [PutRow(Table.OBJECTS, name, bytes(size_bytes))]
+        await committed(lambda on_commit, batch=batch: engine.commit(batch, on_commit))
+        now_s += 2
+        pace.copied()
+        assert pace.copy_s == 2
+    assert BYTES_MIN / 2 <= MoveMeter(engine, lambda: now_s).bytes_per_s < BYTES_MIN / 2 + 100

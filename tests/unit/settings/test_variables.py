@@ -1,0 +1,123 @@
+"""Settings from the environment."""
+
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from dynamo import credentials
+from dynamo.errors import ConfigError
+from dynamo.settings import variables
+from dynamo.settings.toml_files import load
+
+SAMPLE = Path(__file__).parents[2] / "config" / "node.toml"
+
+
+def test_variables_give_what_a_file_with_their_values_gives(tmp_path):
+    file = tmp_path / "node.toml"
+    file.write_text(
+        '[cluster]\nname = "7"\nbucket_defaults = { n_val = 1 }\n'
+        '[node]\nnode_id = "1"\ndata_dir = "/d"\nzone = "true"\nhttp_port = 80\nsuspect_phi = 3\n'
+        'read_repair = false\nseeds = ["a@h:1", "b@[::1]:2"]\nhttp_names = ["x"]\n'
+        'peer_addresses = { a = "p:3" }\nlog_format = "json"\n'
+    )
+    environment = {
+        "DYNAMO_CLUSTER_NAME": "7",
+        "DYNAMO_CLUSTER_BUCKET_DEFAULTS": "{ n_val = 1 }",
+        "DYNAMO_NODE_ID": "1",
+        "DYNAMO_DATA_DIR": "/d",
+        "DYNAMO_ZONE": "true",
+        "DYNAMO_HTTP_PORT": "80",
+        "DYNAMO_SUSPECT_PHI": "3",
+        "DYNAMO_READ_REPAIR": "false",
+        "DYNAMO_SEEDS": "a@h:1, b@[::1]:2",
+        "DYNAMO_HTTP_NAMES": '["x"]',
+        "DYNAMO_PEER_ADDRESSES": '{ a = "p:3" }',
+        "DYNAMO_LOG_FORMAT": "json",
+        "DYNAMO_RPC_PORT": "",
+    }
+    assert load(SAMPLE, environment) == load(file)
+
+
+@pytest.mark.parametrize(
+    ("variable", "text"),
+    [
+        ("DYNAMO_HTTP_PORT", "10.0.0.1:8098"),
+        ("DYNAMO_HTTP_PORT", "1\nrpc_port = 2"),
+        ("DYNAMO_SEEDS", "n1"),
+        ("DYNAMO_CLUSTER_PARTITIONS", "100"),
+        ("DYNAMO_CLUSTER_BUCKET_DEFAULTS", "{ nval = 1 }"),
+    ],
+)
+def test_a_wrong_value_blames_its_variable_and_no_other(variable, text):
+    with pytest.raises(ConfigError) as refused:
+        load(SAMPLE, {variable: text, "DYNAMO_CLUSTER_NAME": "shop"})
+    [note] = refused.value.__notes__
+    assert variable in note
+
+
+@example("DYNAMO_HTTP_PORT", "\udcff")
+@given(st.sampled_from(sorted(variables.VARIABLES)), st.text(st.characters(), max_size=8))
+def test_any_text_is_taken_or_refused_with_a_message(variable, text):
+    with suppress(ConfigError):
+        load(SAMPLE, {variable: text})
+
+
+def test_only_unknown_variables_get_a_warning():
+    of_clients = [text for name, text in vars(credentials).items() if name.endswith("_VARIABLE")]
+    names = ["DYNAMO_SEED", "DYNAMO_ZONE", "DYNAMO_NODES", "HOME", *of_clients]
+    [warning] = variables.warnings(dict.fromkeys(names, "x"))
+    assert "DYNAMO_SEEDS" in warning
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        '"{}"',
+        "'{}'",
+        "\u201c{}\u201d",
+        "{} ",
+        " {}",
+        "{}\r",
+        "\ufeff{}",
+        "{} # ssd",
+        "~/{}",
+        "$A/{}",
+    ],
+)
+def test_a_data_directory_with_leftovers_is_refused_unless_it_is_in_use(tmp_path, form):
+    file = shutil.copy(SAMPLE, tmp_path / "node.toml")
+    environment = {"DYNAMO_DATA_DIR": form.format("data")}
+    literal = tmp_path / form.format("data")
+    with pytest.raises(ConfigError, match="DYNAMO_DATA_DIR"):
+        load(file, environment)
+    (literal / "engine").mkdir(parents=True)
+    assert load(file, environment).node.data_dir == literal
+    assert len([*variables.warnings(environment)]) == 1
+
+
+@pytest.mark.parametrize(
+    ("variable", "text", "warnings"),
+    [
+        ("DYNAMO_ZONE", '"a"', 1),
+        ("DYNAMO_ADVERTISE_HOST", "$(POD_IP)", 1),
+        ("DYNAMO_HTTP_NAMES", '"a,b"', 1),
+        ("DYNAMO_SEEDS", " ", 1),
+        ("DYNAMO_SEEDS", "a@h:1,\n b@h:2\n", 0),
+        ("DYNAMO_SEEDS", "[]", 0),
+        ("DYNAMO_HTTP_PORT", "80 ", 0),
+        ("DYNAMO_DATA_DIR", "/mnt/Tom's disk", 0),
+    ],
+)
+def test_other_leftovers_get_a_warning_if_they_change_the_value(variable, text, warnings):
+    load(SAMPLE, {variable: text})
+    assert len([*variables.warnings({variable: text})]) == warnings
+
+
+def test_the_address_of_a_kubernetes_service_is_no_port():
+    links = {f"DYNAMO_{name}_PORT": "tcp://10.0.0.1:6379" for name in ("REDIS", "HTTP", "RPC")}
+    assert load(SAMPLE, links) == load(SAMPLE)
+    assert len([*variables.warnings(links)]) == 3
